@@ -25,6 +25,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Outcome};
+use starling_core::wire::keys::KeyRange;
 
 use crate::exemptions::Exemption;
 pub use lost_disks::LostDisk;
@@ -319,11 +320,11 @@ pub struct Sum {
 }
 
 /// One page of a listing, as a client received it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
     pub client: u32,
-    /// The start of the requested range.
-    pub from: Bytes,
+    pub range: KeyRange,
+    pub r: Level,
     /// The last key that the page covers, or `None` if it extends to the end of the range.
     pub through: Option<Bytes>,
     pub keys: Vec<Bytes>,
@@ -334,10 +335,16 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Whether the key exists according to this page, or `None` if the key is out of range or in `undecided`.
+    /// Like [`reports`](Listing::reports), but `None` if the page may be stale.
     #[must_use]
     pub fn states(&self, key: &Bytes) -> Option<bool> {
-        if *key < self.from || self.through.as_ref().is_some_and(|through| key > through) {
+        self.reports(key).filter(|_| self.r == Level::Majority)
+    }
+
+    /// Whether the key exists according to this page, or `None` if the key is out of range or in `undecided`.
+    #[must_use]
+    pub fn reports(&self, key: &Bytes) -> Option<bool> {
+        if !self.range.contains(key) || !self.range.reaches(self.through.as_ref(), key) {
             return None;
         }
         match self.keys.iter().position(|listed| listed == key) {

@@ -113,6 +113,7 @@ bugs! {
     IndexNotReplayed,
     ListingOfOneReplica,
     ListingBehindAPage,
+    ReverseListingEndsLast,
     WatchComparesWithPresent,
     WatchIgnoresGaps,
     WatchDeliversUnordered,

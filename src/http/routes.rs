@@ -112,7 +112,7 @@ const ROUTES: &[Route] = {
             "GET",
             "/v1/keys",
             READER,
-            &["prefix", "from", "to", "after", "limit", "values", "deadline"],
+            &["prefix", "from", "to", "after", "reverse", "limit", "values", "r", "deadline"],
         ),
         route(
             Action::DeletePrefix,

@@ -73,7 +73,7 @@ pub enum DiskPurpose {
         place: usize,
     },
     /// A coordinator, which may be this node, is listing keys.
-    ListKeys { from: NodeId, request: RequestId },
+    ListKeys { from: NodeId, request: RequestId, digest: SlotDigest },
     /// A coordinator, which may be this node, is reading the change history for a watch.
     History { from: NodeId, request: RequestId },
     /// Read repair of the local replica. Nothing waits for it.

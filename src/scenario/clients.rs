@@ -263,7 +263,9 @@ impl Clients {
                 let cursor = self.cursors.get(&client_request.client).cloned();
                 TargetOperation::Watch(PollChanges { prefix: prefix.clone().into(), cursor })
             }
-            ClientOperation::List { prefix } => TargetOperation::List { prefix: prefix.clone().into() },
+            ClientOperation::List { prefix, r, reverse } => {
+                TargetOperation::List { prefix: prefix.clone().into(), r: *r, reverse: *reverse }
+            }
         };
         let client_request = client_request.clone();
         let (via, deadline) = (client_request.via.clone(), client_request.deadline);
@@ -366,7 +368,9 @@ impl Clients {
             }
             Answer::Keys(listed) => {
                 let keys = listed.keys.iter().map(|key| self.name_of_key(key)).collect();
-                StepResult { keys: Some(keys), ..StepResult::default() }
+                let is_reverse =
+                    matches!(client_request.operation, ClientOperation::List { reverse: true, .. });
+                StepResult { keys: Some(keys), is_reverse, ..StepResult::default() }
             }
             Answer::Changes(page) => {
                 self.cursors.insert(client_request.client, page.cursor.clone());

@@ -51,8 +51,8 @@ pub enum Condition {
     ActorsAtMost(usize),
     /// The named replica has this content.
     Holds(String, ReplicaContent),
-    /// The listing returned exactly these keys.
-    Keys(BTreeSet<String>),
+    /// The listing returned exactly these keys: in this order if it is a reverse listing, and otherwise in any.
+    Keys(Vec<String>),
     /// The watch reports these changes, in this order.
     Changes(Vec<String>),
     /// The queried node reports this state for the named member.
@@ -98,7 +98,8 @@ pub struct StepResult {
     /// The number of actors in the longest context on any replica.
     pub actors: usize,
     /// The keys that a listing returned.
-    pub keys: Option<BTreeSet<String>>,
+    pub keys: Option<Vec<String>>,
+    pub is_reverse: bool,
     /// The changes that a watch reports: `key=value`, with `+` between concurrent values.
     pub changes: Option<Vec<String>>,
     /// Name, health and reachability of each member.
@@ -138,7 +139,10 @@ impl Condition {
             Condition::Outcome(outcome) => found.outcome == Some(*outcome),
             Condition::Unavailable => found.unavailable,
             Condition::Values(wanted) => values == Some(wanted),
-            Condition::Keys(wanted) => found.keys.as_ref() == Some(wanted),
+            Condition::Keys(wanted) if found.is_reverse => found.keys.as_ref() == Some(wanted),
+            Condition::Keys(wanted) => {
+                found.keys.as_ref().map(BTreeSet::from_iter) == Some(wanted.iter().collect())
+            }
             Condition::Changes(wanted) => found.changes.as_ref() == Some(wanted),
             Condition::Latest(wanted) => found.latest.as_ref() == Some(wanted),
             Condition::Expiring => found.expiring,

@@ -54,8 +54,9 @@ impl Requests {
             TargetOperation::Watch(ask) => {
                 client.poll_changes(ask).await.map_or_else(unread, |(page, _)| Answer::Changes(page))
             }
-            TargetOperation::List { prefix } => {
-                client.list(&prefix).deadline(deadline).await.map_or_else(unread, |page| {
+            TargetOperation::List { prefix, r, reverse } => {
+                let list = client.list(&prefix).r(r).deadline(deadline);
+                if reverse { list.reverse() } else { list }.await.map_or_else(unread, |page| {
                     Answer::Keys(ListedKeys { keys: page.keys, undecided: Vec::new(), through: page.next })
                 })
             }

@@ -202,6 +202,8 @@ pub enum ClientOperation {
     /// Lists the keys with this prefix.
     List {
         prefix: String,
+        r: Level,
+        reverse: bool,
     },
 }
 

@@ -73,7 +73,7 @@ pub enum TargetOperation {
     /// Polls for the next changes.
     Watch(PollChanges),
     /// Lists up to a thousand keys.
-    List { prefix: Bytes },
+    List { prefix: Bytes, r: Level, reverse: bool },
 }
 
 impl TargetOperation {
@@ -89,7 +89,7 @@ impl TargetOperation {
             | TargetOperation::DirectRead { key, .. }
             | TargetOperation::Explain { key }
             | TargetOperation::Watch(PollChanges { prefix: key, .. })
-            | TargetOperation::List { prefix: key } => key,
+            | TargetOperation::List { prefix: key, .. } => key,
             TargetOperation::Members => &[],
         }
     }

@@ -206,8 +206,7 @@ impl Disk {
         engine.refuse_except_deletes(
             (free_bytes < floor_bytes).then_some(Refusal::DiskFull { free_bytes, floor_bytes }),
         );
-        self.queue
-            .sort_by_key(|(_, request)| matches!(request, DiskRequest::ReadMany { may_wait: true, .. }));
+        self.queue.sort_by_key(|(_, request)| request.may_wait());
         for (ticket, request) in self.queue.drain(..) {
             self.suspect_slots.verify(&request, engine).map_err(|error| error.to_string())?;
             if matches!(request, DiskRequest::ListKeys { .. }) {

@@ -29,6 +29,7 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::WallTime;
+use starling_core::wire::keys::KeyRange;
 use starling_protocol::storage::op::DueQuery;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 use starling_protocol::storage::sums::SlotSum;
@@ -255,8 +256,12 @@ impl Store for SledStore {
         })
     }
 
-    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], IndexState) -> bool) -> Result<(), StoreError> {
-        self.index.scan(from, visit)
+    fn keys(
+        &self,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&[u8], IndexState) -> bool,
+    ) -> Result<Option<Bytes>, StoreError> {
+        self.index.scan(range, visit)
     }
 
     fn checkpoint(&mut self) -> Result<(), StoreError> {

@@ -115,11 +115,11 @@ pub const VERBS: &[Verb] = &[
     Verb {
         name: "list",
         arguments: 0,
-        shared: &[],
+        shared: &["r", "reverse"],
         prompt_only: &["from", "to", "after", "limit", "values", "count"],
         scenario_only: &[],
-        usage: "list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=NUMBER] [values] [count] [via=NAME] \
-                [deadline=2s]",
+        usage: "list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [reverse] [limit=NUMBER] [values] [count] \
+                [r=one|majority] [via=NAME] [deadline=2s]",
     },
 ];
 
@@ -162,6 +162,15 @@ impl Verb {
 pub fn is_flag(name: &str) -> bool {
     matches!(
         name,
-        "atomic" | "latest" | "sloppy" | "strict" | "values" | "count" | "if-absent" | "blind" | "bulk"
+        "atomic"
+            | "latest"
+            | "sloppy"
+            | "strict"
+            | "values"
+            | "count"
+            | "reverse"
+            | "if-absent"
+            | "blind"
+            | "bulk"
     )
 }

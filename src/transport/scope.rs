@@ -119,7 +119,7 @@ mod tests {
             let scope = Scope::of_prefixes([prefix.clone(), key()]).unwrap();
             assert_eq!(scope.to_string().parse().as_ref(), Ok(&scope));
             assert!(scope.contains_range(&KeyRange::of_prefix(&prefix)));
-            let range = KeyRange { from: key(), to: (round % 4 > 0).then(&mut key) };
+            let range = KeyRange { from: key(), to: (round % 4 > 0).then(&mut key), reverse: false };
             let is_listed = range.from <= other && range.to.as_ref().is_none_or(|to| other < *to);
             assert!(
                 !is_listed || !scope.contains_range(&range) || scope.contains(&other),

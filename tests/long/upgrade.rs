@@ -145,6 +145,12 @@ fn nodes_of_two_versions_serve_together() {
         if round == 1 {
             let edit = cluster.put_field();
             assert_eq!(edit.code, Some(if is_at_least(&old, 4) { 0 } else { 1 }), "{edit:?}");
+            if !is_at_least(&old, 6) {
+                for node in NAMES {
+                    let list = ["list", "--reverse", "--via", node, "--connect", &cluster.addresses[0]];
+                    cluster.place.run(&list).failed(1, "upgrade");
+                }
+            }
             if !is_at_least(&old, 5) {
                 cluster.finish_upgrade().failed(1, "n3");
             }

@@ -3,12 +3,12 @@
 //!
 //! If a key lies within a page's range but is not listed, the page counts as a read of that key that found
 //! nothing. That read is checked like any [regular read](super::regular_reads). Keys that the page flags as
-//! possibly deleted or expired (`undecided`) are skipped.
+//! possibly deleted or expired (`undecided`) are skipped. A page from one replica of each slot may be stale, so only its
+//! order and the keys that it omits are checked, against the writes that such a read must see.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use starling_core::wire::client::Level;
 
 use super::super::history::{
     Action, Basis, Ending, History, Listing, Operation, Register, RegisterAction, RegisterOperation,
@@ -30,8 +30,11 @@ pub fn check(history: &History) -> Vec<Violation> {
         return violations;
     }
     for listing in &history.listings {
-        if !listing.keys.is_sorted_by(|one, other| one < other) {
-            let evidence = format!("a listing page is not sorted: {:?}", listing.keys);
+        let Listing { range, keys, through, .. } = listing;
+        let is_covered = |key: &Bytes| range.contains(key) && range.reaches(through.as_ref(), key);
+        if !keys.is_sorted_by(|one, other| range.compare(one, other).is_lt()) || !keys.iter().all(is_covered)
+        {
+            let evidence = format!("a listing page is not sorted, or exceeds its range: {keys:?}");
             violations.push(Violation::general(Invariant::ListedKeys, evidence));
         }
     }
@@ -61,13 +64,13 @@ fn missing_keys(history: &History) -> Vec<Violation> {
     let lacks = |listing: &Listing| {
         // In a long run, most absent keys have not been used yet.
         let used = keys.iter().filter(|(_, used)| history.operations[used[0]].invoked <= listing.ended);
-        let absent = used.map(|(key, _)| *key).filter(|key| listing.states(key) == Some(false));
+        let absent = used.map(|(key, _)| *key).filter(|key| listing.reports(key) == Some(false));
         let absent: Vec<Bytes> = absent.cloned().collect();
-        let (client, invoked, ended) = (listing.client, listing.invoked, listing.ended);
+        let Listing { client, r, invoked, ended, .. } = *listing;
         absent.into_iter().map(move |key| Operation {
             client,
             key,
-            action: Action::Read { r: Level::Majority, atomic: false },
+            action: Action::Read { r, atomic: false },
             invoked,
             ended,
             ending: Ending::Answered(Seen::default()),
@@ -198,6 +201,7 @@ mod tests {
 
     use starling_core::time::Moment;
     use starling_core::wire::client::Outcome;
+    use starling_core::wire::keys::KeyRange;
 
     use super::super::super::history::{Counter, ExpiringValue, Increment};
     use super::super::fixture::HistoryBuilder;
@@ -207,9 +211,8 @@ mod tests {
     fn violations(history: &History, when: (u64, u64)) -> (usize, usize) {
         let key = history.operations[0].key.clone();
         let check_with = |keys: Vec<Bytes>, undecided: Vec<u32>| {
-            let (from, through, client) = (Bytes::new(), None, 1);
             let (invoked, ended) = (Moment(when.0), Moment(when.1));
-            let listing = Listing { client, from, through, keys, undecided, invoked, ended };
+            let listing = Listing { keys, undecided, invoked, ended, ..Listing::default() };
             check(&History { listings: vec![listing], ..history.clone() }).len()
         };
         assert_eq!(check_with(vec![key.clone()], vec![0]), 0, "an undecided key may exist or not");
@@ -239,23 +242,22 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10);
         let key = builder.history.operations[0].key.clone();
-        let page = |from: Bytes, through: Option<Bytes>| {
-            let (keys, undecided) = (Vec::new(), Vec::new());
+        let page = |range: KeyRange, through: Option<Bytes>| {
             let listing =
-                Listing { client: 1, from, through, keys, undecided, invoked: Moment(20), ended: Moment(30) };
+                Listing { range, through, invoked: Moment(20), ended: Moment(30), ..Listing::default() };
             check(&History { listings: vec![listing], ..builder.history.clone() }).len()
         };
-        let behind = Bytes::from([&key[..], b"\0"].concat());
-        assert_eq!(page(Bytes::new(), Some(key.clone())), 1);
-        assert_eq!((page(behind, None), page(Bytes::new(), Some(Bytes::new()))), (0, 0));
+        for (reverse, before) in [(false, Bytes::new()), (true, [&key[..], b"\0"].concat().into())] {
+            let all = || KeyRange { reverse, ..KeyRange::default() };
+            assert_eq!(page(all(), Some(key.clone())), 1);
+            assert_eq!((page(all().after(&key), None), page(all(), Some(before))), (0, 0));
+        }
     }
 
     #[test]
     fn reports_unsorted_page_and_missing_required_listing() {
         let keys = vec![Bytes::from_static(b"b"), Bytes::from_static(b"a")];
-        let (from, through, undecided) = (Bytes::new(), None, Vec::new());
-        let (invoked, ended) = (Moment(1), Moment(2));
-        let listing = Listing { client: 1, from, through, keys, undecided, invoked, ended };
+        let listing = Listing { keys, ..Listing::default() };
         let history = History { owes_listing: true, listings: vec![listing], ..History::default() };
         assert_eq!(check(&history).len(), 2);
     }
@@ -267,9 +269,7 @@ mod tests {
     /// Whether listing the key at second `at` is a violation, and whether omitting it is.
     fn is_wrong(history: &History, at: u64) -> [bool; 2] {
         [vec![Bytes::from("k")], Vec::new()].map(|keys| {
-            let (from, through, undecided) = (Bytes::new(), None, Vec::new());
-            let listing =
-                Listing { client: 1, from, through, keys, undecided, invoked: second(at), ended: second(at) };
+            let listing = Listing { keys, invoked: second(at), ended: second(at), ..Listing::default() };
             !check(&History { listings: vec![listing], retries_are_exact: true, ..history.clone() })
                 .is_empty()
         })

@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, stdout};
 
+use starling_core::wire::client::Level;
 use starling_text as text;
 use starling_text::request::{Action, Operation, Options};
 
@@ -25,6 +26,7 @@ Examples:
   starling list --lab ./lab
   starling list --from 2026-01 --to 2026-02 --values --lab ./lab
   starling list user: --count --lab ./lab
+  starling list order: --reverse --limit 10 --lab ./lab
 
   # One page of keys, then the next
   starling list user: --limit 20 --lab ./lab
@@ -33,15 +35,21 @@ pub(crate) struct ListArgs {
     /// List only keys with this prefix [default: all keys]
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Start of the key range (inclusive)
+    /// Lower bound of the keys (inclusive)
     #[arg(long, value_name = "KEY")]
     from: Option<String>,
-    /// End of the key range (exclusive)
+    /// Upper bound of the keys (exclusive)
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
     /// Start after this key, usually the last key of the previous page
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
+    /// List in descending order
+    #[arg(long)]
+    reverse: bool,
+    /// How many replicas of each slot must reply: one or majority. With one, the listing may be stale
+    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = text::parse_level)]
+    r: Level,
     /// Maximum number of keys to list
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -68,10 +76,14 @@ impl ListArgs {
                 from: self.from.as_ref().map(bytes).transpose()?,
                 to: self.to.as_ref().map(bytes).transpose()?,
                 after: self.after.as_ref().map(bytes).transpose()?,
+                reverse: self.reverse,
+                r: self.r,
                 values: self.values,
                 ..Options::default()
             },
-        };
+        }
+        .check_quorum()
+        .map_err(Failure::Usage)?;
         let mut session = Session::connect(&self.connection)?;
         let spinner = self.count.then(|| output::spinner("counting"));
         let mut left = self.limit.unwrap_or(u64::MAX);

@@ -59,7 +59,10 @@ impl KeyList {
         let options = &operation.options;
         let problem = |(ReadError::Unavailable(problem) | ReadError::Refused(problem))| problem;
         let list = |after: Option<&Bytes>| {
-            let mut list = client.list(&operation.key).wait_for_owners(wait_for_owners);
+            let mut list = client.list(&operation.key).r(options.r).wait_for_owners(wait_for_owners);
+            if options.reverse {
+                list = list.reverse();
+            }
             if let Some(from) = &options.from {
                 list = list.from(from);
             }
@@ -92,7 +95,7 @@ impl KeyList {
         let (mut batches, mut unread) = (Batches::new(client), &page.keys[..]);
         let (mut readings, mut bytes) = (Vec::new(), 0);
         while !unread.is_empty() && bytes < BYTES_MAX {
-            let get = |key| sized(client.get(key).wait_for_owners(wait_for_owners));
+            let get = |key| sized(client.get(key).r(options.r).wait_for_owners(wait_for_owners));
             for (_, reading) in batches.run(&mut unread, get).await {
                 let reading = reading.map_err(problem)?;
                 bytes += value_bytes(&reading);

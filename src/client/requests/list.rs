@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::wire::client::{Answer, ListKeys, ListedKeys, Request};
+use starling_core::wire::client::{Answer, Code, Level, ListKeys, ListedKeys, Problem, Request};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
 use super::batch;
@@ -28,6 +28,9 @@ const LIMIT_DEFAULT: usize = 1_000;
 pub struct List {
     cluster: Arc<Cluster>,
     range: KeyRange,
+    /// The keys to start after, which narrow the range once its direction is known.
+    after: Vec<Bytes>,
+    r: Level,
     limit: usize,
     options: CommonOptions,
 }
@@ -35,7 +38,7 @@ pub struct List {
 /// A page of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyPage {
-    /// The keys, in byte order.
+    /// The keys, in byte order, or in descending order for a [reverse](List::reverse) listing.
     pub keys: Vec<Bytes>,
     /// The cursor to pass to [`List::after`] for the next page, or `None` if there are no more keys. It never
     /// expires: neither the client nor the nodes keep any state for it.
@@ -45,10 +48,11 @@ pub struct KeyPage {
 impl List {
     pub(crate) fn new(cluster: Arc<Cluster>, prefix: &[u8]) -> List {
         let options = CommonOptions::new(&cluster.options.deadlines);
-        List { cluster, range: KeyRange::of_prefix(prefix), limit: LIMIT_DEFAULT, options }
+        let (range, after) = (KeyRange::of_prefix(prefix), Vec::new());
+        List { cluster, range, after, r: Level::Majority, limit: LIMIT_DEFAULT, options }
     }
 
-    /// Starts the listing at `first` (inclusive).
+    /// Leaves out the keys that are less than `first`.
     pub fn from(mut self, first: impl AsRef<[u8]>) -> List {
         if first.as_ref() > &self.range.from[..] {
             self.range.from = Bytes::copy_from_slice(first.as_ref());
@@ -56,7 +60,7 @@ impl List {
         self
     }
 
-    /// Ends the listing at `end` (exclusive).
+    /// Leaves out `end`, and the keys that are greater.
     pub fn to(mut self, end: impl AsRef<[u8]>) -> List {
         if self.range.to.as_ref().is_none_or(|to| end.as_ref() < &to[..]) {
             self.range.to = Some(Bytes::copy_from_slice(end.as_ref()));
@@ -64,9 +68,23 @@ impl List {
         self
     }
 
-    /// Starts the listing after `last` (exclusive). Pass [`KeyPage::next`] to get the next page.
-    pub fn after(self, last: impl AsRef<[u8]>) -> List {
-        self.from(successor(last.as_ref()))
+    /// Starts the listing after `last`, in the listing's direction. Pass [`KeyPage::next`] to get the next page.
+    pub fn after(mut self, last: impl AsRef<[u8]>) -> List {
+        self.after.push(Bytes::copy_from_slice(last.as_ref()));
+        self
+    }
+
+    /// Lists the same keys in descending order. All nodes must run 0.6.0 or later.
+    pub fn reverse(mut self) -> List {
+        self.range.reverse = true;
+        self
+    }
+
+    /// Sets how many replicas of each slot must reply: [`Level::One`] or [`Level::Majority`], the default. Like a get
+    /// from one replica, such a listing may be stale.
+    pub fn r(mut self, level: Level) -> List {
+        self.r = if level == Level::Count(1) { Level::One } else { level };
+        self
     }
 
     /// Sets the maximum number of keys in the page, at least one. Default: 1,000.
@@ -90,6 +108,14 @@ impl List {
     }
 
     pub(crate) async fn run(mut self) -> Result<KeyPage, ReadError> {
+        // An older node would silently use a majority for a higher level.
+        if !matches!(self.r, Level::One | Level::Majority) {
+            let message = "the consistency level of a listing must be one or majority";
+            return Err(ReadError::Refused(Problem::new(Code::BadRequest, message)));
+        }
+        // No key is empty, so an empty cursor means the start in either direction.
+        self.range =
+            self.after.iter().filter(|key| !key.is_empty()).fold(self.range, |range, key| range.after(key));
         let ends_at = self.cluster.now() + self.options.deadline;
         let mut page = KeyPage::default();
         // Deleted and expired keys use up a request's limit without filling the page. Each further request
@@ -116,7 +142,7 @@ impl List {
             let Some(through) = page.next.as_ref().filter(|_| page.keys.len() < self.limit) else {
                 return Ok(page);
             };
-            self.range.from = successor(through).into();
+            self.range = self.range.after(through);
             self.options.deadline = ends_at.since(self.cluster.now());
         }
     }
@@ -137,7 +163,7 @@ impl List {
     /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,
     /// also returns the last key that the response covers.
     async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
-        let ask = ListKeys { range: self.range.clone(), keys_max, judges_expiry: true };
+        let ask = ListKeys { range: self.range.clone(), keys_max, judges_expiry: true, r: self.r };
         let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
         // The node marks a key as undecided if it cannot tell whether the key exists, because it may have
         // expired or its replicas disagree. A read decides the question by merging the records, and also repairs
@@ -145,7 +171,7 @@ impl List {
         let undecided: Vec<Bytes> =
             undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();
         let read = |key: Bytes| {
-            let get = Get::new(Arc::clone(&self.cluster), key.clone()).coordinated();
+            let get = Get::new(Arc::clone(&self.cluster), key.clone()).coordinated().r(self.r);
             let get = get.deadline(self.options.deadline).wait_for_owners(self.options.wait_for_owners);
             // Drop the values right away: there may be many large ones.
             async move { get.await.map(|reading| reading.is_absent().then_some(key)) }
@@ -165,9 +191,4 @@ impl IntoFuture for List {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
     }
-}
-
-/// The smallest key greater than `key`.
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, b"\0"].concat()
 }

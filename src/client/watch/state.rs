@@ -121,7 +121,7 @@ impl WatchState {
     #[must_use]
     pub(super) fn listing(&self) -> Option<ListKeys> {
         let scan = self.scan.as_ref().filter(|scan| scan.unread.is_empty() && !self.is_behind)?;
-        Some(ListKeys { range: scan.rest.clone()?, keys_max: KEYS_MAX, judges_expiry: false })
+        Some(ListKeys { range: scan.rest.clone()?, keys_max: KEYS_MAX, ..ListKeys::default() })
     }
 
     /// Handles the response to [`listing`](WatchState::listing).
@@ -135,7 +135,7 @@ impl WatchState {
             scan.unread.extend(listed.undecided.iter().filter_map(key));
         }
         let rest = scan.rest.take().zip(listed.through);
-        scan.rest = rest.map(|(rest, last)| KeyRange { from: [&last, &b"\0"[..]].concat().into(), ..rest });
+        scan.rest = rest.map(|(rest, last)| rest.after(&last));
     }
 
     /// The keys to read from a majority now, most urgent first. A read returns the key's present state, so it

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::id::NodeId;
+use crate::wire::client::Level;
 
 /// The distinct replica sets. Many slots share a set; in a cluster of exactly N members, all of them do.
 #[derive(Debug, Default)]
 pub struct ReplicaSets {
-    /// The size of a majority in each set.
-    majorities: Vec<u8>,
+    sizes: Vec<usize>,
     /// For each node, the indices of the sets that contain it.
     sets_of: BTreeMap<NodeId, Vec<u32>>,
 }
@@ -29,7 +29,7 @@ impl ReplicaSets {
         }
         let mut distinct = ReplicaSets::default();
         for (number, (members, ())) in (0..).zip(known) {
-            distinct.majorities.push(u8::try_from(members.len() / 2 + 1).unwrap_or(u8::MAX));
+            distinct.sizes.push(members.len());
             for member in members {
                 distinct.sets_of.entry(member).or_default().push(number);
             }
@@ -55,16 +55,18 @@ pub struct RingQuorum {
     sets: Arc<ReplicaSets>,
     /// How many more replies each set needs.
     missing: Vec<u8>,
-    /// How many sets still lack a majority.
+    /// How many sets still lack a quorum.
     open: usize,
     answered: Vec<NodeId>,
 }
 
 impl RingQuorum {
-    /// Starts with no replies.
+    /// Starts with no replies. Each set needs the number that `level` says.
     #[must_use]
-    pub fn new(sets: Arc<ReplicaSets>) -> RingQuorum {
-        let (missing, open) = (sets.majorities.clone(), sets.majorities.len());
+    pub fn new(sets: Arc<ReplicaSets>, level: Level) -> RingQuorum {
+        let missing =
+            Vec::from_iter(sets.sizes.iter().map(|size| u8::try_from(level.of(*size)).unwrap_or(u8::MAX)));
+        let open = missing.len();
         RingQuorum { sets, missing, open, answered: Vec::new() }
     }
 
@@ -82,7 +84,7 @@ impl RingQuorum {
         true
     }
 
-    /// Whether a majority of every set has replied.
+    /// Whether a quorum of every set has replied.
     #[must_use]
     pub fn is_reached(&self) -> bool {
         self.open == 0
@@ -114,8 +116,8 @@ mod tests {
         let node = NodeId;
         let sets = [[node(1), node(2), node(3)], [node(3), node(1), node(2)], [node(2), node(3), node(4)]];
         let sets = Arc::new(ReplicaSets::of(sets.iter().map(|set| &set[..])));
-        assert_eq!((sets.majorities.len(), sets.replica_count()), (2, 4));
-        let mut quorum = RingQuorum::new(sets);
+        assert_eq!((sets.sizes.len(), sets.replica_count()), (2, 4));
+        let mut quorum = RingQuorum::new(sets, Level::Majority);
         assert!(quorum.accept(node(1)) && !quorum.accept(node(1)) && !quorum.accept(node(9)));
         assert!(quorum.accept(node(2)) && !quorum.is_reached(), "one of 2, 3 and 4 is not enough");
         assert!(quorum.is_possible(|id| id == node(4)) && !quorum.is_possible(|_| false));

@@ -112,6 +112,7 @@ impl Request {
         match self {
             Request::Write(write) => write.mutation.feature(),
             Request::Insert(_) => Some(Feature::BulkInserts),
+            Request::ListKeys(list) => list.range.reverse.then_some(Feature::ReverseListings),
             Request::Ring(request) if request.edits.contains(&RingEdit::FinishUpgrade) => {
                 Some(Feature::Format12)
             }
@@ -125,7 +126,6 @@ impl Request {
             | Request::Status
             | Request::Admin(_)
             | Request::Releases
-            | Request::ListKeys(_)
             | Request::ReadLocal(_)
             | Request::PollChanges(_)
             | Request::SetClientFaults(_)

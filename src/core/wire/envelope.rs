@@ -118,6 +118,9 @@ impl Kind {
     pub const SLOW_DISK: Kind = Kind(27);
     /// [`ActivityRequest`](super::activity::ActivityRequest) and its response, [`Activity`](super::activity::Activity).
     pub const ACTIVITY: Kind = Kind(28);
+    /// Like [`Kind::KEYS`], for a request in descending order. If an older node merely ignored the direction, it would
+    /// return the other end of the range.
+    pub const REVERSE_KEYS: Kind = Kind(29);
 }
 
 /// A frame with its envelope parsed.

@@ -14,12 +14,13 @@ pub enum Release {
     V0_2,
     V0_3,
     V0_4,
-    /// 0.5.0, or a later release.
     V0_5,
+    /// 0.6.0, or a later release.
+    V0_6,
 }
 
 impl Release {
-    pub const NEWEST: Release = Release::V0_5;
+    pub const NEWEST: Release = Release::V0_6;
 
     /// The release of a peer, judging by its protocol version and the version number that it has reported.
     #[must_use]
@@ -32,7 +33,8 @@ impl Release {
             ProtocolVersion::V2 if reports("0.1.") || reports("0.2.") => Release::V0_2,
             ProtocolVersion::V2 if reports("0.3.") => Release::V0_3,
             ProtocolVersion::V2 if reports("0.4.") => Release::V0_4,
-            ProtocolVersion::V2 => Release::V0_5,
+            ProtocolVersion::V2 if reports("0.5.") => Release::V0_5,
+            ProtocolVersion::V2 => Release::V0_6,
         }
     }
 
@@ -59,6 +61,7 @@ impl Release {
             Release::V0_3 => "0.3.0",
             Release::V0_4 => "0.4.0",
             Release::V0_5 => "0.5.0",
+            Release::V0_6 => "0.6.0",
         }
     }
 }
@@ -77,6 +80,7 @@ pub enum Feature {
     ReplicaChanges,
     Maps,
     Format12,
+    ReverseListings,
 }
 
 impl Feature {
@@ -92,6 +96,7 @@ impl Feature {
             Feature::AtomicUpdates | Feature::IdempotencyKeys | Feature::ReplicaChanges => Release::V0_3,
             Feature::Maps => Release::V0_4,
             Feature::Format12 => Release::V0_5,
+            Feature::ReverseListings => Release::V0_6,
         }
     }
 
@@ -108,6 +113,7 @@ impl Feature {
             Feature::ReplicaChanges => "does not support changing the number of replicas",
             Feature::Maps => "cannot store maps",
             Feature::Format12 => "cannot store records of data format 12",
+            Feature::ReverseListings => "cannot list keys in reverse",
         }
     }
 }
@@ -161,5 +167,6 @@ mod tests {
             [false, true, true, true]
         );
         assert_eq!(versions.map(|version| allows(Feature::Maps, version)), [false, false, true, true]);
+        assert!(!allows(Feature::ReverseListings, "0.5.0") && allows(Feature::ReverseListings, versions[3]));
     }
 }

@@ -172,8 +172,12 @@ fn ring_with_maps_has_its_own_kind() {
     );
 }
 
+fn reverse_range() -> KeyRange {
+    KeyRange { reverse: true, ..range() }
+}
+
 fn range() -> KeyRange {
-    KeyRange { from: "a".into(), to: Some("b".into()) }
+    KeyRange { from: "a".into(), to: Some("b".into()), reverse: false }
 }
 
 fn requests() -> Vec<(&'static str, ClientFrame)> {
@@ -187,7 +191,11 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ("clear-faults", Request::Admin(AdminRequest::ClearFaults)),
         ("list-faults", Request::Admin(AdminRequest::ListFaults)),
         ("stop", Request::Admin(AdminRequest::Stop)),
-        ("list-keys", Request::ListKeys(ListKeys { range: range(), keys_max: 9, judges_expiry: false })),
+        ("list-keys", Request::ListKeys(ListKeys { range: range(), keys_max: 9, ..ListKeys::default() })),
+        (
+            "list-keys-in-reverse",
+            Request::ListKeys(ListKeys { range: reverse_range(), r: Level::One, ..ListKeys::default() }),
+        ),
         ("poll-changes", Request::PollChanges(PollChanges { prefix: key(), cursor: Some(cursor()) })),
         ("insert", Request::Insert(insert)),
     ];
@@ -414,6 +422,10 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         ("ring", PeerMessage::Ring(RingMessage::Newest { version: RingVersion::FIRST })),
         ("ring-with-replicas", PeerMessage::Ring(RingMessage::Snapshot { ring: ring_with_replicas() })),
         ("keys", PeerMessage::Keys(KeysMessage::Ask { request, digest, range: range(), keys_max: 9 })),
+        (
+            "keys-in-reverse",
+            PeerMessage::Keys(KeysMessage::Ask { request, digest, range: reverse_range(), keys_max: 9 }),
+        ),
         ("history", PeerMessage::History(HistoryMessage::Ask { request, directory: None, query })),
         ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time: None })),
         (

@@ -4,23 +4,26 @@
 //! client ──ListKeys────────────▶ node      any node; it need not store any of the keys
 //! node   ──KeysMessage::Ask────▶ replicas  of all slots
 //! node   ◀─KeysMessage::Page──── replica   its keys in the range, once they are durable
-//! client ◀─ListedKeys─────────── node      once a majority of every slot's replicas has replied
+//! client ◀─ListedKeys─────────── node      once R replicas of every slot have replied
 //! ```
+
+use std::cmp::Ordering;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::boot::LogProgress;
+use super::client::Level;
 use crate::causality::KeyState;
 use crate::id::RequestId;
 use crate::ring::view::SlotDigest;
 
-/// The maximum number of keys in a response. The limit is needed because a node handles no other request
-/// while it reads the keys from its index.
+/// The maximum number of keys in a response.
 pub const KEYS_MAX: u32 = 1_000;
 
 /// A client's request for the keys in a range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListKeys {
     pub range: KeyRange,
     /// The maximum number of keys to return, capped at [`KEYS_MAX`].
@@ -28,12 +31,19 @@ pub struct ListKeys {
     /// Whether keys with an unexpired TTL count as decided. Watches leave this unset, to find the keys that expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub judges_expiry: bool,
+    /// How many replicas of each slot must reply. Nodes before 0.6.0 ignore this, and wait for a majority.
+    #[serde(default, skip_serializing_if = "is_majority")]
+    pub r: Level,
+}
+
+fn is_majority(level: &Level) -> bool {
+    *level == Level::Majority
 }
 
 /// The first keys of the range. The page may be short, or even empty, although the range has more keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedKeys {
-    /// In ascending order.
+    /// In the range's order.
     pub keys: Vec<Bytes>,
     /// The positions in `keys` of keys that may not exist. The replicas disagree, or one of them
     /// [cannot tell](KeyState::Mixed). The client must read such a key to find out whether it exists.
@@ -64,14 +74,17 @@ pub enum KeysMessage {
     },
 }
 
-/// A range of keys in byte order, across all slots.
+/// A range of keys across all slots, and the order in which to list them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
-    /// The inclusive start; empty for no lower bound.
+    /// The inclusive lower bound; empty for none.
     pub from: Bytes,
-    /// The exclusive end; `None` for no upper bound.
+    /// The exclusive upper bound; `None` for none.
     #[serde(default)]
     pub to: Option<Bytes>,
+    /// Descending instead of ascending byte order. Such a request has [its own kind](super::envelope::Kind::REVERSE_KEYS).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reverse: bool,
 }
 
 impl KeyRange {
@@ -84,7 +97,53 @@ impl KeyRange {
             end[last] += 1;
             end.into()
         });
-        KeyRange { from: Bytes::copy_from_slice(prefix), to }
+        KeyRange { from: Bytes::copy_from_slice(prefix), to, reverse: false }
+    }
+
+    /// The bounds, which are never crossed.
+    #[must_use]
+    pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+        let to = self.to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(&to.max(&self.from)[..]));
+        (Bound::Included(&self.from[..]), to)
+    }
+
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        key >= self.from && self.to.as_ref().is_none_or(|to| key < to)
+    }
+
+    /// Compares two keys in the range's order.
+    #[must_use]
+    pub fn compare(&self, one: &[u8], other: &[u8]) -> Ordering {
+        if self.reverse { other.cmp(one) } else { one.cmp(other) }
+    }
+
+    /// Iterates over ascending items in the range's order.
+    pub fn walk<I: DoubleEndedIterator>(&self, mut ascending: I) -> impl Iterator<Item = I::Item> + use<I> {
+        let reverse = self.reverse;
+        std::iter::from_fn(move || if reverse { ascending.next_back() } else { ascending.next() })
+    }
+
+    /// Whether a page that ends at `through` gets as far as `key`.
+    #[must_use]
+    pub fn reaches(&self, through: Option<&Bytes>, key: &[u8]) -> bool {
+        through.is_none_or(|through| self.compare(key, through).is_le())
+    }
+
+    /// The end of the page that ends first; `None` if all of them cover the whole range.
+    pub fn first_end(&self, ends: impl IntoIterator<Item = Option<Bytes>>) -> Option<Bytes> {
+        ends.into_iter().flatten().min_by(|one, other| self.compare(one, other))
+    }
+
+    /// The part of the range that follows `key`.
+    #[must_use]
+    pub fn after(mut self, key: &[u8]) -> KeyRange {
+        if self.reverse {
+            self.to = self.to.into_iter().chain([Bytes::copy_from_slice(key)]).min();
+        } else {
+            self.from = self.from.max([key, b"\0"].concat().into());
+        }
+        self
     }
 }
 

@@ -39,7 +39,12 @@ struct IncompleteJson {
 impl KeyRequest<'_> {
     pub(crate) async fn list(self) -> Result<Response, HttpError> {
         let key = |name| self.gateway.namespace.key(self.query.bytes(name).unwrap_or_default());
-        let list = self.client.list(key("prefix")).from(key("from")).after(key("after"));
+        // The namespace's prefix alone is no key of the namespace.
+        let list =
+            self.client.list(key("prefix")).from(self.gateway.namespace.key("\0".into())).from(key("from"));
+        let has_cursor = self.query.bytes("after").is_some_and(|after| !after.is_empty());
+        let list = if has_cursor { list.after(key("after")) } else { list }.r(self.level("r")?);
+        let list = if self.query.flag("reverse")? { list.reverse() } else { list };
         let end = self.query.bytes("to").map(|end| self.gateway.namespace.key(end));
         let list = if let Some(end) = end { list.to(end) } else { list };
         let list = if let Some(limit) = self.limit()? { list.limit(limit) } else { list };
@@ -57,13 +62,13 @@ impl KeyRequest<'_> {
     /// values are large or half of the time is used up.
     async fn read_values(&self, page: &mut KeyPage) -> Result<Vec<ReadingJson>, HttpError> {
         let (mut entries, mut bytes, mut last_read) = (Vec::new(), 0, None);
-        let listed = std::mem::take(&mut page.keys);
+        let (listed, r) = (std::mem::take(&mut page.keys), self.level("r")?);
         for keys in listed.chunks(BULK_CONCURRENCY) {
             if last_read.is_some() && (bytes >= BULK_BYTES_MAX || self.time_left() < self.started.elapsed()) {
                 page.next = last_read;
                 break;
             }
-            let gets = Vec::from_iter(keys.iter().map(|key| self.read_key(key)));
+            let gets = Vec::from_iter(keys.iter().map(|key| self.read_key(key).r(r)));
             for reading in self.client.batch(gets).await {
                 let reading = reading?;
                 if !reading.is_absent() {
@@ -122,7 +127,7 @@ impl KeyRequest<'_> {
     /// The path and query of the request that continues after this key.
     fn next_page(&self, after: Bytes) -> String {
         let after = after.slice_ref(self.gateway.namespace.name(&after));
-        let kept = ["prefix", "to", "limit", "values", "confirm", "w", "deadline"]
+        let kept = ["prefix", "from", "to", "reverse", "limit", "values", "confirm", "r", "w", "deadline"]
             .into_iter()
             .filter_map(|name| Some((name, self.query.bytes(name)?)));
         let pair =

@@ -19,6 +19,7 @@ use starling_core::stored_value::{StoredValue, claimed_hash, encode_into};
 use starling_core::wire::frame::LARGE_BYTES;
 
 pub use self::comparison::{Depth, WARMED_SLOT_RECORDS_MAX};
+pub use self::listing::KeyScan;
 use self::lookup::Current;
 use super::cache::RecordCache;
 use super::encoded::Encoded;
@@ -218,7 +219,8 @@ impl<S: Store> Engine<S> {
                 DiskReply::DueListed { ticket, page: Some(self.due_page(&query)?) }
             }
             DiskRequest::ListKeys { range, keys_max, now } => {
-                let (lsn, page) = self.key_page(&range, keys_max.max(1), now)?;
+                let (lsn, page) = self.scan_keys(range, keys_max, now).finish(&self.store)?;
+                planted!(ExpiredKeysListed | CountersUnlisted | DeletedRegistersListed => let page = self.misreport(page));
                 DiskReply::KeysListed { ticket, lsn, page: Some(page) }
             }
             DiskRequest::History(query) => DiskReply::History { ticket, reply: self.query_history(query)? },

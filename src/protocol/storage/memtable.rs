@@ -13,6 +13,7 @@ use starling_core::causality::{IndexState, RecordHash};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
+use starling_core::wire::keys::KeyRange;
 
 use super::encoded::Encoded;
 use super::flush_batch::FlushBatch;
@@ -158,12 +159,16 @@ impl Memtable {
         active.unordered(slot).chain(unchanged)
     }
 
-    /// The pending key index updates, in key order starting at `from`.
-    pub(super) fn unindexed(&self, from: &Bytes) -> impl Iterator<Item = (&[u8], &IndexEntry)> {
-        let [mut newer, mut older] =
-            [&self.active, &self.frozen].map(|part| part.unindexed.range(Key::from_slice(from)..).peekable());
+    /// The pending key index updates in a range, in its order.
+    pub(super) fn unindexed<'a>(
+        &'a self,
+        range: &'a KeyRange,
+    ) -> impl Iterator<Item = (&'a [u8], &'a IndexEntry)> {
+        let [mut newer, mut older] = [&self.active, &self.frozen]
+            .map(|part| range.walk(part.unindexed.range::<[u8], _>(range.bounds())).peekable());
         std::iter::from_fn(move || {
-            let before_newer = older.next_if(|(old, _)| newer.peek().is_none_or(|(new, _)| old < new));
+            let before_newer =
+                older.next_if(|(old, _)| newer.peek().is_none_or(|(new, _)| range.compare(old, new).is_lt()));
             let (key, entry) = before_newer.or_else(|| newer.next())?;
             older.next_if(|(old, _)| *old == key);
             Some((&key[..], entry))

@@ -77,7 +77,6 @@ pub type MetaEntry = (MetaKey, Option<Bytes>);
 
 /// A node's request to its disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "every write uses the largest variant")]
 pub enum DiskRequest {
     /// Reads a record, changes it with [`Record::apply`] and logs the result.
     Update { slot: Slot, key: Bytes, change: Change },
@@ -95,7 +94,7 @@ pub enum DiskRequest {
     },
     /// Like `List`, but skips most keys that tombstone GC has no reason to read.
     ListDue(DueQuery),
-    /// Lists a page of keys from all slots, in key order.
+    /// Lists a page of keys from all slots, in the range's order. Later requests may be executed first.
     ListKeys {
         /// The node time by which to judge TTLs, if it is known.
         now: Option<WallTime>,
@@ -144,6 +143,12 @@ pub enum DiskRequest {
 }
 
 impl DiskRequest {
+    /// Whether the disk may execute later requests first.
+    #[must_use]
+    pub fn may_wait(&self) -> bool {
+        matches!(self, DiskRequest::ReadMany { may_wait: true, .. } | DiskRequest::ListKeys { .. })
+    }
+
     /// The slot and key of a single-record read or update.
     #[must_use]
     pub fn slot_and_key(&self) -> Option<(Slot, &Bytes)> {
@@ -259,8 +264,8 @@ pub struct DuePage {
     pub scanned: usize,
 }
 
-/// A reply from the disk. Replies arrive in request order and carry the request's `ticket`. The LSN in
-/// `Durable` only increases.
+/// A reply from the disk. Replies carry the request's `ticket`, and arrive in request order unless the request
+/// [may wait](DiskRequest::may_wait). The LSN in `Durable` only increases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskReply {
     /// An update was applied in memory and added to the next log group.

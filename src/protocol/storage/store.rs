@@ -9,6 +9,7 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::WallTime;
+use starling_core::wire::keys::KeyRange;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -103,8 +104,13 @@ pub trait Store {
         visit: &mut dyn FnMut(&[u8], RecordHash, RecordSummary),
     ) -> Result<Option<WallTime>, StoreError>;
 
-    /// Calls `visit` for each key in the index starting at `from`, in order, until it returns false.
-    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], IndexState) -> bool) -> Result<(), StoreError>;
+    /// Calls `visit` for each key of the range in the index, in the range's order, until it returns false. To limit its
+    /// work, it may also stop sooner, and then returns a key of the range up to which it has visited all.
+    fn keys(
+        &self,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&[u8], IndexState) -> bool,
+    ) -> Result<Option<Bytes>, StoreError>;
 
     /// Makes all previous writes durable.
     fn checkpoint(&mut self) -> Result<(), StoreError>;
@@ -284,10 +290,13 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], IndexState) -> bool) -> Result<(), StoreError> {
-        let mut entries = self.index.range(Bytes::copy_from_slice(from)..);
-        entries.all(|(key, state)| visit(key, *state));
-        Ok(())
+    fn keys(
+        &self,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&[u8], IndexState) -> bool,
+    ) -> Result<Option<Bytes>, StoreError> {
+        range.walk(self.index.range::<[u8], _>(range.bounds())).all(|(key, state)| visit(key, *state));
+        Ok(None)
     }
 
     fn checkpoint(&mut self) -> Result<(), StoreError> {

@@ -67,9 +67,8 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
             Condition::Values(values)
         }
         "keys" => {
-            let keys = words_until_or(words);
-            let is_none = keys.len() == 1 && keys.contains("nothing");
-            Condition::Keys(if is_none { BTreeSet::new() } else { keys })
+            let keys = ordered_words_until_or(words);
+            Condition::Keys(if keys == ["nothing"] { Vec::new() } else { keys })
         }
         "changes" => {
             let mut changes = ordered_words_until_or(words);

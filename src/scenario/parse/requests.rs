@@ -59,7 +59,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     };
     let span = |span: Option<Duration>| span.map(limit_span).transpose().map_err(|message| invalid(&message));
     check_combination(&options).map_err(invalid)?;
-    let Options { r, w, atomic, sloppy, via, deadline, ttl, condition, scenario, .. } = options;
+    let Options { r, w, atomic, reverse, sloppy, via, deadline, ttl, condition, scenario, .. } = options;
     let (key, sloppy, context) = (text(&key), sloppy == Some(true), scenario.context);
     let reads_first = matches!(action, Action::Set(_));
     let repeat = scenario.once.clone().map(Repeat::Once).or(scenario.times.map(Repeat::Times));
@@ -101,8 +101,11 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             }
             ClientOperation::Get { key, r, atomic, from }
         }
+        Action::List if is_watch && (reverse || r != Level::Majority) => {
+            return Err(invalid("a watch has no direction or consistency level"));
+        }
         Action::List if is_watch => ClientOperation::Watch { prefix: key },
-        Action::List => ClientOperation::List { prefix: key },
+        Action::List => ClientOperation::List { prefix: key, r, reverse },
         Action::Explain => ClientOperation::Explain { key },
     };
     let via = via.map(|name| node(name.as_str())).transpose()?;

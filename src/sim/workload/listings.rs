@@ -1,39 +1,44 @@
-//! A client that lists the cluster's keys page by page. Enabled for some seeds.
+//! A client that lists the cluster's keys page by page, in either direction. Enabled for some seeds.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use starling_check::history::Listing;
-use starling_core::wire::client::{ListKeys, ListedKeys};
+use starling_core::wire::client::{Level, ListKeys, ListedKeys};
 use starling_core::wire::keys::KeyRange;
 
 use super::{Phase, SimClient};
 
 pub(super) async fn run(mut sim: SimClient) {
-    let mut from = Bytes::new();
+    let mut rest = None;
     while sim.pause(Duration::from_millis(300)).await {
-        from = list_page(&mut sim, from).await.unwrap_or_default();
+        let range = rest.unwrap_or_else(|| all_keys(&mut sim));
+        let r = if sim.rng.index(4) == 0 { Level::One } else { Level::Majority };
+        rest = list_page(&mut sim, range, r).await;
     }
     // In the final phase, one full listing must complete.
     let _required = sim.enter(Phase::Final).await;
     sim.history().owes_listing = true;
-    let mut next = Some(Bytes::new());
-    while let Some(from) = next {
+    let mut rest = Some(all_keys(&mut sim));
+    while let Some(range) = rest {
         sim.pause(Duration::ZERO).await;
-        next = list_page(&mut sim, from).await;
+        rest = list_page(&mut sim, range, Level::Majority).await;
     }
     sim.history().owes_listing = false;
 }
 
-/// Requests one page. Returns where to continue, or `None` after the last page.
-async fn list_page(sim: &mut SimClient, from: Bytes) -> Option<Bytes> {
+fn all_keys(sim: &mut SimClient) -> KeyRange {
+    KeyRange { reverse: sim.rng.index(2) == 0, ..KeyRange::default() }
+}
+
+/// Requests one page. Returns the rest of the range, or `None` after the last page.
+async fn list_page(sim: &mut SimClient, range: KeyRange, r: Level) -> Option<KeyRange> {
     let (keys_max, invoked) = ([1, 3, 1_000][sim.rng.index(3)], sim.now());
-    let ask = ListKeys { range: KeyRange { from: from.clone(), to: None }, keys_max, judges_expiry: true };
+    let ask = ListKeys { range: range.clone(), keys_max, judges_expiry: true, r };
     let Ok(ListedKeys { keys, undecided, through }) = sim.client.list("").request(ask).await else {
-        return Some(from);
+        return Some(range);
     };
-    let next = through.as_ref().map(|through| [through, &b"\0"[..]].concat().into());
+    let rest = through.as_ref().map(|through| range.clone().after(through));
     let (client, ended) = (sim.id(), sim.now());
-    sim.history().listings.push(Listing { client, from, through, keys, undecided, invoked, ended });
-    next
+    sim.history().listings.push(Listing { client, range, r, through, keys, undecided, invoked, ended });
+    rest
 }

@@ -3,7 +3,16 @@
 //! Syncing is not among them: on macOS, `File::sync_all` and `File::sync_data` use `F_FULLFSYNC`, which also
 //! flushes the drive's cache.
 
+use std::time::Duration;
+
+use nix::time::ClockId;
+
 pub(crate) use self::imp::*;
+
+/// The CPU time of the current thread.
+pub(crate) fn thread_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
+}
 
 /// The free space and inodes that an unprivileged process can use on a file system.
 pub(crate) struct Available {

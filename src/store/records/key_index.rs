@@ -17,7 +17,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
 
+use bytes::Bytes;
 use starling_core::causality::IndexState;
+use starling_core::wire::keys::KeyRange;
 use starling_protocol::storage::store::StoreError;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -25,6 +27,7 @@ use self::tree::Tree;
 use super::lock;
 use crate::OpenError;
 use crate::directory::files::if_exists;
+use crate::directory::os;
 
 /// The index is next to the stores, and outlives a compaction of sled's file. A recovery moves everything with the prefix
 /// `store-` aside, even in earlier releases.
@@ -98,32 +101,46 @@ impl KeyIndex {
         self.tree.write(&[KEY_PREFIX, start, hash].concat(), value.as_deref()).map_err(failed)
     }
 
-    /// Calls `visit` for each key starting at `from`, in order, until it returns false.
+    /// See [`Store::keys`](starling_protocol::storage::store::Store::keys).
     pub(super) fn scan(
         &self,
-        from: &[u8],
+        range: &KeyRange,
         visit: &mut dyn FnMut(&[u8], IndexState) -> bool,
-    ) -> Result<(), StoreError> {
-        let mut entries =
-            self.tree.range([KEY_PREFIX, &from[..from.len().min(START_BYTES_MAX)]].concat()).peekable();
-        let mut visit = |key: &[u8], state| key < from || visit(key, state);
-        // Long keys with the same start are stored in the order of their hashes.
-        let mut long_keys = BTreeMap::new();
-        while let Some((stored, value)) = entries.next().transpose().map_err(failed)? {
+    ) -> Result<Option<Bytes>, StoreError> {
+        let started = os::thread_time();
+        // Long keys with the same start are stored in the order of their hashes, so a bound includes all of them.
+        let stored = |key: &[u8]| [KEY_PREFIX, &key[..key.len().min(START_BYTES_MAX)]].concat();
+        let end_of = |key: &[u8]| KeyRange::of_prefix(&stored(key)).to;
+        let to = range
+            .to
+            .as_ref()
+            .and_then(|to| if to.len() > START_BYTES_MAX { end_of(to) } else { Some(stored(to).into()) });
+        let mut bounds = KeyRange { from: stored(&range.from).into(), to, reverse: range.reverse };
+        let stop = self.tree.scan_limit(&bounds, START_BYTES_MAX);
+        match &stop {
+            Some(stop) if range.reverse => bounds.from = stop.clone(),
+            Some(stop) => bounds.to = Some([stop, &b"\0"[..]].concat().into()),
+            None => {}
+        }
+        let (mut entries, mut long_keys, mut goes_on) =
+            (self.tree.range(&bounds).peekable(), BTreeMap::new(), true);
+        let mut visit = |key: &[u8], state| !range.contains(key) || visit(key, state);
+        while goes_on && let Some((stored, value)) = entries.next().transpose().map_err(failed)? {
             let (key, state) = (&stored[KEY_PREFIX.len()..], IndexState(number(&value)));
-            let goes_on = if key.len() <= START_BYTES_MAX {
+            goes_on = if key.len() <= START_BYTES_MAX {
                 visit(key, state)
             } else {
-                let start = &key[..START_BYTES_MAX];
+                let (start, prefix) =
+                    (&key[..START_BYTES_MAX], &stored[..KEY_PREFIX.len() + START_BYTES_MAX]);
                 long_keys.insert([start, value.get(8..).unwrap_or_default()].concat(), state);
-                matches!(entries.peek(), Some(Ok((next, _))) if next[KEY_PREFIX.len()..].starts_with(start))
-                    || std::mem::take(&mut long_keys).iter().all(|(key, state)| visit(key, *state))
+                matches!(entries.peek(), Some(Ok((next, _))) if next.len() > prefix.len() && next.starts_with(prefix))
+                    || range
+                        .walk(std::mem::take(&mut long_keys).iter())
+                        .all(|(key, state)| visit(key, *state))
             };
-            if !goes_on {
-                break;
-            }
         }
-        Ok(())
+        self.tree.charge_scan(os::thread_time() - started).map_err(failed)?;
+        Ok(stop.filter(|_| goes_on).map(|stop| stop.slice(KEY_PREFIX.len()..)))
     }
 
     /// Makes a complete index durable, and returns its generation.

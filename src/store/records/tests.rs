@@ -16,7 +16,7 @@ fn listed(store: &SledStore) -> Vec<Vec<u8>> {
         keys.push(key.to_vec());
         true
     };
-    store.keys(b"", &mut add).unwrap();
+    store.keys(&KeyRange::default(), &mut add).unwrap();
     keys
 }
 

@@ -57,7 +57,7 @@ pub enum Action {
 /// The options of an operation. Each verb accepts a subset, and the parsers reject the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// How many replicas must reply to a get.
+    /// How many replicas must reply to a get or list.
     pub r: Level,
     /// How many replicas must have a write on disk.
     pub w: Level,
@@ -81,6 +81,8 @@ pub struct Options {
     pub to: Option<Bytes>,
     /// The last key of a list's previous page.
     pub after: Option<Bytes>,
+    /// Whether to list in descending order.
+    pub reverse: bool,
     /// The maximum number of keys to list.
     pub limit: Option<usize>,
     /// Whether a list shows values, too.
@@ -92,7 +94,7 @@ pub struct Options {
     /// The precondition of a conditional write.
     pub condition: Option<Condition>,
     pub scenario: ScenarioOptions,
-    /// Notes for the user about which unit was assumed for a bare number.
+    /// Notes for the user about ambiguous input, such as the unit that was assumed for a bare number.
     pub assumed: Vec<String>,
 }
 
@@ -147,8 +149,13 @@ impl Operation {
         }
     }
 
-    /// Rejects an atomic update that asks for anything but a strict majority.
+    /// Rejects an atomic update that asks for anything but a strict majority, and a level that a list does not have.
     pub fn check_quorum(self) -> Result<Operation, String> {
+        if self.action == Action::List
+            && !matches!(self.options.r, Level::One | Level::Count(1) | Level::Majority)
+        {
+            return Err("the consistency level of a listing must be one or majority".to_owned());
+        }
         if self.is_atomic_update() && (self.options.w != Level::Majority || self.options.sloppy == Some(true))
         {
             return Err(
@@ -236,6 +243,7 @@ impl Options {
                 "latest" => self.latest = on,
                 "values" => self.values = on,
                 "count" => self.count = on,
+                "reverse" => self.reverse = on,
                 "if-absent" if on => return self.set_condition(Condition::Absent),
                 "sloppy" => return self.set_sloppy(on),
                 "strict" if on => return self.set_sloppy(false),

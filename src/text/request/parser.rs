@@ -75,7 +75,7 @@ impl<'a> Parser<'a> {
         let key = match self.rest.first() {
             // `list` takes an optional key prefix.
             next if self.verb.arguments == 0
-                && next.is_none_or(|word| !is_literal && self.is_option(word)) =>
+                && next.is_none_or(|word| !is_literal && self.is_option(word) && !was_prefix(word)) =>
             {
                 Bytes::new()
             }
@@ -104,6 +104,11 @@ impl<'a> Parser<'a> {
         let mut options = Options::default();
         while !self.rest.is_empty() {
             self.option(&mut options)?;
+        }
+        if action == Action::List && key == "reverse" && !is_literal && !options.reverse {
+            options
+                .assumed
+                .push("took reverse as the prefix; for descending order, write list --reverse".to_owned());
         }
         // A scenario may send what a correct client would not, to see how the nodes respond.
         if is_prompt {
@@ -282,6 +287,12 @@ impl<'a> Parser<'a> {
 /// Treats `word` as an option and returns its name: `--TTL=5s` gives `ttl`.
 fn option_name(word: &str) -> String {
     word.trim_start_matches("--").split('=').next().unwrap_or_default().to_lowercase()
+}
+
+/// Whether the first word after `list` stays a prefix for backward compatibility, although it now looks like an option.
+fn was_prefix(word: &str) -> bool {
+    let word = word.to_lowercase();
+    word == "reverse" || word.strip_prefix("r=").is_some_and(|level| crate::parse_level(level).is_err())
 }
 
 /// Whether two words are `--file FILE`. For backward compatibility, `--file` is taken as the value itself if

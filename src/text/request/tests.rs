@@ -236,6 +236,18 @@ fn each_dialect_refuses_the_options_of_the_other() {
 }
 
 #[test]
+fn list_options_do_not_take_over_the_prefixes_of_earlier_releases() {
+    let parsed = |line| {
+        Operation::parse_line(line, false).map(|list| (list.key, list.options.reverse, list.options.r))
+    };
+    assert_eq!(parsed("list reverse"), Ok(("reverse".into(), false, Level::Majority)));
+    assert_eq!(parsed("list r=a/ reverse"), Ok(("r=a/".into(), true, Level::Majority)));
+    assert_eq!(parsed("list r=one reverse"), Ok(("".into(), true, Level::One)));
+    assert_eq!(parsed("list --reverse"), Ok(("".into(), true, Level::Majority)));
+    assert!(parsed("list a r=all").unwrap_err().contains("one or majority"));
+}
+
+#[test]
 fn scenario_never_reads_a_file() {
     assert_eq!(step("put k --file").unwrap().action, Action::Put("--file".into()));
     assert_eq!(step("put k --file Cargo.toml").unwrap_err().word, 2);

@@ -32,12 +32,12 @@ def cart(user: str, r: str = "one") -> dict[str, str]:
 
 def order(user: str, items: str) -> int:
     number = call("POST", "/v1/counter", key=f"order-count/{user}", atomic="true")["value"]
-    call("PUT", "/v1/value", f"#{number} {items}", key=f"order/{user}/{999_999_999 - number:09}")
+    call("PUT", "/v1/value", f"#{number} {items}", key=f"order/{user}/{number:09}")
     return number
 
 
 def orders(user: str, limit: str = "10") -> list[str]:
-    page = call("GET", "/v1/keys", prefix=f"order/{user}/", limit=limit, values="true")
+    page = call("GET", "/v1/keys", prefix=f"order/{user}/", reverse="true", limit=limit, values="true")
     return [value for entry in page["entries"] for value in entry["values"]]
 
 

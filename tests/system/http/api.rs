@@ -38,12 +38,19 @@ fn keys_are_written_read_listed_and_deleted() {
         assert!(read.body == value && read.header("x-content-type-options") == "nosniff");
     }
     assert_eq!(http.send("HEAD /v1/keys/k%FF", &[], "").header("content-length"), "1048576");
-    let (mut keys, mut next) = (Vec::new(), json!("/v1/keys?prefix=k&limit=1"));
-    while let Some(page) = next.as_str().map(|next| http.get(next).json()) {
-        keys.extend(page["keys"].as_array().unwrap().clone());
-        next = page["next"].clone();
-    }
-    assert_eq!(json!(keys), json!(["k+ &", "kü", {"base64": "a/8="}]));
+    let listed = |query: &str| {
+        let (mut keys, mut next) = (Vec::new(), json!(format!("/v1/keys?prefix=k&limit=1{query}")));
+        while let Some(page) = next.as_str().map(|next| http.get(next).json()) {
+            keys.extend(page["keys"].as_array().unwrap().clone());
+            next = page["next"].clone();
+        }
+        json!(keys)
+    };
+    assert_eq!(listed(""), json!(["k+ &", "kü", {"base64": "a/8="}]));
+    assert_eq!(listed("&reverse&values&after="), json!([{"base64": "a/8="}, "kü", "k+ &"]));
+    assert_eq!(listed("&reverse&from=ka"), json!([{"base64": "a/8="}, "kü"]));
+    http.get("/v1/keys?r=one&values").is(200, "entries");
+    http.get("/v1/keys?r=all").is(400, "one or majority");
 
     for path in ["n", "n?by=10", "n?by=-3"] {
         http.send(&format!("POST /v1/counters/{path}"), &[], "").is(200, "");

@@ -15,6 +15,22 @@ fn list(cluster: &Cluster, arguments: &[&str]) -> Vec<String> {
 }
 
 #[test]
+fn last_node_lists_in_reverse_from_its_own_replica() {
+    let mut cluster = Cluster::found();
+    let address = cluster.addresses[0].clone();
+    for key in ["a1", "a2", "a3", "b"] {
+        cluster.place.run(&["set", key, "value", "--w", "all", "--connect", &address]).ok();
+    }
+    cluster.nodes[1..].iter_mut().for_each(|node| node.child.kill().unwrap());
+    let list = |flags: &[&str]| cluster.place.run(&[&["list", "a", "--connect", &address], flags].concat());
+    eventually("the error suggests a lower level", || list(&[]).err.contains("r=one would succeed"));
+    let first = list(&["--r", "one", "--reverse", "--limit", "2"]).ok();
+    assert!(first.out == "a3\na2\n" && first.err.contains("--after a2"), "{first:?}");
+    assert_eq!(list(&["--r", "one", "--reverse", "--after", "a2", "--values"]).ok().out, "a1: value\n");
+    list(&["--r", "all"]).failed(2, "one or majority");
+}
+
+#[test]
 #[ignore = "runs in .ci/full"]
 fn listing_is_complete_through_crashes_and_ring_changes() {
     let mut cluster = Cluster::found();

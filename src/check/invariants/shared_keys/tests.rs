@@ -181,8 +181,7 @@ fn refused_writes_are_invisible_and_unknown_ones_are_optional() {
 fn key_is_listed_while_it_has_a_value() {
     let key = key(&[INCREMENT, SharedAction::Delete(Replaces::Everything)], &[]);
     let listing = |at, keys: &[Bytes]| {
-        let (from, through, keys, undecided) = (Bytes::new(), None, keys.to_vec(), Vec::new());
-        vec![Listing { client: 1, from, through, keys, undecided, invoked: second(at), ended: second(at) }]
+        vec![Listing { keys: keys.to_vec(), invoked: second(at), ended: second(at), ..Listing::default() }]
     };
     let listed = [key.key.clone()];
     assert_reports(key.clone(), listing(5, &listed), None);

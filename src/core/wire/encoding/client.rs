@@ -52,6 +52,9 @@ impl<H: Serialize> Encoder<'_, H> {
             Request::Settings => self.named(Kind::SETTINGS, &Empty {}),
             Request::Ring(request) => self.named(Kind::RING_REQUEST, request),
             Request::ReadLocal(request) => self.named(Kind::LOCAL_RECORD, request),
+            Request::ListKeys(request) if request.range.reverse => {
+                self.named_with_deadline(Kind::REVERSE_KEYS, request, deadline_ms)
+            }
             Request::ListKeys(request) => self.named_with_deadline(Kind::KEYS, request, deadline_ms),
             Request::PollChanges(request) => self.named_with_deadline(Kind::CHANGES, request, deadline_ms),
             Request::Insert(request) => self.named_with_deadline(Kind::INSERT, request, deadline_ms),
@@ -172,7 +175,7 @@ impl ClientFrame {
             },
             Kind::LOCAL_RECORD => (Request::ReadLocal(codec::decode_named(body)?), NO_DEADLINE),
             Kind::CLIENT_FAULTS => (Request::SetClientFaults(codec::decode_named(body)?), NO_DEADLINE),
-            Kind::KEYS => decode_with_deadline(body, Request::ListKeys)?,
+            Kind::KEYS | Kind::REVERSE_KEYS => decode_with_deadline(body, Request::ListKeys)?,
             Kind::CHANGES => decode_with_deadline(body, Request::PollChanges)?,
             Kind::INSERT => decode_with_deadline(body, Request::Insert)?,
             Kind::ATOMIC_DIRECT_READ => {

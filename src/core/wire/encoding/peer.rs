@@ -9,6 +9,7 @@ use crate::codec::{self, DecodeError};
 use crate::wire::antientropy::AntiEntropyMessage;
 use crate::wire::digest_read::Equal;
 use crate::wire::envelope::{self, Frame, Kind, ProtocolVersion};
+use crate::wire::keys::KeysMessage;
 use crate::wire::peer::{PeerMessage, ReceivedMessage};
 use crate::wire::release_info::ReleaseInfo;
 use crate::wire::run_history::RunHistory;
@@ -71,6 +72,9 @@ impl Encoder<'_, ()> {
                 self.named(Kind::RING_WITH_REPLICAS, message);
             }
             PeerMessage::Ring(message) => self.named(Kind::RING, message),
+            PeerMessage::Keys(message @ KeysMessage::Ask { range, .. }) if range.reverse => {
+                self.named(Kind::REVERSE_KEYS, message)
+            }
             PeerMessage::Keys(message) => self.named(Kind::KEYS, message),
             PeerMessage::History(message) => self.named(Kind::CHANGES, message),
             PeerMessage::Equal(equal) => match equal.time {
@@ -171,7 +175,7 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
         Kind::RING | Kind::RING_WITH_REPLICAS | Kind::RING_WITH_MAPS | Kind::RING_WITH_FORMAT_12 => {
             PeerMessage::Ring(codec::decode_named(body)?)
         }
-        Kind::KEYS => PeerMessage::Keys(codec::decode_named(body)?),
+        Kind::KEYS | Kind::REVERSE_KEYS => PeerMessage::Keys(codec::decode_named(body)?),
         Kind::CHANGES => PeerMessage::History(codec::decode_named(body)?),
         Kind::FETCH_UNLESS_EQUAL => {
             let (request, digest, key, known) = codec::decode(body)?;

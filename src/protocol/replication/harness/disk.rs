@@ -106,8 +106,7 @@ impl Harness {
                 DiskReply::Listed { ticket, page: self.can_list_slots.then_some(page) }
             }
             DiskRequest::ListKeys { range, keys_max, now } => {
-                let within = |key: &Bytes| range.to.as_ref().is_none_or(|to| key < to);
-                let mut held = self.records.range(range.from.clone()..).take_while(|(key, _)| within(key));
+                let mut held = range.walk(self.records.range::<[u8], _>(range.bounds()));
                 let keys: Vec<_> =
                     held.by_ref().take(keys_max).map(|(k, r)| (k.clone(), r.index_state().at(now))).collect();
                 let through = held.next().and(keys.last()).map(|(key, _)| key.clone());
@@ -235,11 +234,11 @@ impl Harness {
                 _ => Vec::new(),
             },
             DiskReply::KeysListed { ticket, lsn, page } => {
-                let DiskPurpose::ListKeys { from, request } = self.take_purpose(ticket) else {
+                let DiskPurpose::ListKeys { from, request, digest } = self.take_purpose(ticket) else {
                     return Vec::new();
                 };
                 let mut waiter = Err(PeerRefusal::NotReady);
-                self.with_env(|_, env| waiter = key_pages::on_read(from, request, page, env));
+                self.with_env(|_, env| waiter = key_pages::on_read(from, request, digest, page, env));
                 ready.extend(waiter.ok().and_then(|waiter| self.disk_tracker.wait(lsn, waiter)));
                 Vec::new()
             }

@@ -18,9 +18,8 @@ use crate::replication::round::{Round, Timeout};
 /// A listing: a quorum read of the key index.
 ///
 /// Keys are hashed across all slots, so the coordinator asks every node in the ring at once. The result is
-/// complete when a majority of the replicas of every slot has replied, because any key that a majority holds
-/// is then on at least one page.
-/// In the joint stage of a ring change, it needs a majority of both the old and the new replicas.
+/// complete when R replicas of every slot have replied. With majorities, any key that a majority holds is then on at
+/// least one page. In the joint stage of a ring change, it needs R of both the old and the new replicas.
 #[derive(Debug)]
 pub(crate) struct Listing {
     request: RequestId,
@@ -41,7 +40,7 @@ impl Listing {
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Listing> {
         let ask = ListKeys { keys_max: ask.keys_max.clamp(1, KEYS_MAX), ..ask };
-        let quorum = RingQuorum::new(env.node.slots.view.replica_sets());
+        let quorum = RingQuorum::new(env.node.slots.view.replica_sets(), ask.r);
         let round = Round::resending_after(env.config.resend_after, quorum, env);
         let listing = Listing { request, origin, ask, deadline, round, pages: Vec::new() };
         if !listing.round.is_possible(env) {
@@ -81,7 +80,7 @@ impl Listing {
         if !is_reached {
             return Progress::Pending;
         }
-        let quorum_of = |key: &[u8]| Quorum::of_reads(&env.node.slots.of_key(key), Level::Majority);
+        let quorum_of = |key: &[u8]| Quorum::of_reads(&env.node.slots.of_key(key), self.ask.r);
         let listed = merge(std::mem::take(&mut self.pages), &self.ask, quorum_of);
         env.answer(self.origin, Answer::Keys(listed));
         Progress::Done
@@ -93,8 +92,9 @@ impl Listing {
                 self.round.quorum.unanswered().map(|node| env.node.peers.name(node)).collect();
             let message = format!(
                 "timed out listing keys on {}; a node cannot list keys while it is starting or rebuilding \
-                 lost data, or if it runs a version of Starling without listings",
-                silent.join(", ")
+                 lost data, or if it runs a version of Starling without listings{}",
+                silent.join(", "),
+                self.advice(|node| self.pages.iter().any(|(from, _)| *from == node), env),
             );
             Problem::new(Code::Timeout, message)
         } else {
@@ -115,12 +115,22 @@ impl Listing {
         let missing = self.round.quorum.unanswered().filter(|replica| !env.node.can_reach(*replica));
         let missing: Vec<String> = missing.map(|replica| env.node.peers.name(replica)).collect();
         let message = format!(
-            "a listing needs a majority of every slot's replicas, and {} cannot be reached from {}; try \
-             again when the network heals, or through a node that can reach more of them",
+            "a listing needs {} of every slot's replicas, and {} cannot be reached from {}; try again when the \
+             network heals, or through a node that can reach more of them{}",
+            if self.ask.r == Level::One { "one" } else { "a majority" },
             missing.join(", "),
             env.node.peers.name(env.node.id),
+            self.advice(|node| env.node.can_reach(node), env),
         );
         Problem::new(Code::Unavailable, message)
+    }
+
+    /// Suggests a lower consistency level if the nodes that are `available` cover every slot.
+    fn advice(&self, available: impl Fn(NodeId) -> bool, env: &ReplicationEnv<'_>) -> &'static str {
+        match RingQuorum::new(env.node.slots.view.replica_sets(), Level::One).is_possible(available) {
+            true => "; a listing with r=one would succeed, but may be stale",
+            false => "",
+        }
     }
 }
 
@@ -131,7 +141,7 @@ impl Operation for Listing {
             // Pages from before and after the change must not count towards the same quorum.
             Event::RingChanged { fresh } => {
                 self.request = fresh;
-                self.round.quorum = RingQuorum::new(env.node.slots.view.replica_sets());
+                self.round.quorum = RingQuorum::new(env.node.slots.view.replica_sets(), self.ask.r);
                 self.pages.clear();
                 self.ask_replicas(env);
                 Progress::Renumbered
@@ -165,27 +175,27 @@ impl Tally for RingQuorum {
 /// Merges pages into one. The result ends where the page that ends first does. Beyond that key, the remaining
 /// pages might come from too few replicas to form a quorum.
 ///
-/// A key is undecided unless a majority of its replicas report it. A minority may hold a register's state that is never
+/// A key is undecided unless a quorum of its replicas report it. A minority may hold a register's state that is never
 /// chosen (`listing_with_a_lone_vote`), or have a node time that is behind (`listing_with_ttls`).
 fn merge(pages: Vec<(NodeId, KeyPage)>, ask: &ListKeys, quorum_of: impl Fn(&[u8]) -> Quorum) -> ListedKeys {
     let ends = || pages.iter().map(|(_, page)| page.through.clone());
-    let mut through: Option<Bytes> = ends().flatten().min();
+    let mut through = ask.range.first_end(ends());
     planted!(ListingBehindAPage => through = ends().max().flatten());
+    planted!(ReverseListingEndsLast => through = ends().flatten().min());
     let mut entries: Vec<(Bytes, KeyState, NodeId)> = pages
         .into_iter()
         .flat_map(|(from, page)| page.keys.into_iter().map(move |(key, state)| (key, state, from)))
         .collect();
     // The stable sort is fast on concatenated sorted runs.
-    entries.sort_by(|one, other| one.0.cmp(&other.0));
+    entries.sort_by(|one, other| ask.range.compare(&one.0, &other.0));
     let mut listed = ListedKeys::default();
     for same in entries.chunk_by(|one, other| one.0 == other.0) {
         let (key, first, _) = &same[0];
-        if through.as_ref().is_some_and(|through| key > through) {
+        if !ask.range.reaches(through.as_ref(), key) {
             break;
         }
-        let has_majority =
-            quorum_of(key).is_possible(|replica| same.iter().any(|(.., from)| *from == replica));
-        let first = if has_majority { *first } else { KeyState::Mixed };
+        let has_quorum = quorum_of(key).is_possible(|replica| same.iter().any(|(.., from)| *from == replica));
+        let first = if has_quorum { *first } else { KeyState::Mixed };
         let state = same.iter().fold(first, |state, (_, other, _)| state.and(*other));
         if state == KeyState::Deleted {
             continue;

@@ -46,7 +46,7 @@ impl<S: Store> Engine<S> {
             goes_on
         })?;
         let waiting = self.memtable.page(slot, after, keys_max.saturating_add(1));
-        let (entries, next) = lay_over((found, until), waiting, keys_max);
+        let (entries, next) = lay_over((found, until), waiting, keys_max, &KeyRange::default());
         Ok(Page { entries, next })
     }
 
@@ -81,20 +81,39 @@ impl<S: Store> Engine<S> {
         })
     }
 
-    /// Returns the first keys of a range across all slots, and the latest LSN that the page depends on.
-    pub(super) fn key_page(
-        &self,
-        range: &KeyRange,
-        keys_max: usize,
-        now: Option<WallTime>,
-    ) -> Result<(Lsn, KeyPage), StoreError> {
-        let is_within = |key: &[u8]| range.to.as_ref().is_none_or(|to| key < &to[..]);
+    /// Starts a [`DiskRequest::ListKeys`](super::super::op::DiskRequest::ListKeys), without reading the store.
+    pub fn scan_keys(&self, range: KeyRange, keys_max: usize, now: Option<WallTime>) -> KeyScan {
+        let (keys_max, mut lsn) = (keys_max.max(1), Lsn(0));
+        let unindexed = self.memtable.unindexed(&range).take(keys_max.saturating_add(1));
+        let unindexed = Vec::from_iter(unindexed.map(|(key, (changed, state))| {
+            lsn = lsn.max(*changed);
+            (Bytes::copy_from_slice(key), state.map(|state| state.at(now)))
+        }));
+        KeyScan { range, keys_max, now, unindexed, lsn }
+    }
+}
+
+/// A page of keys from all slots, of which only the part in the memtable has been read.
+///
+/// Any thread may read the rest later. A flush in between is harmless: it writes only durable states, so each key is
+/// listed in a state that it had at the start or since.
+#[derive(Debug)]
+pub struct KeyScan {
+    range: KeyRange,
+    keys_max: usize,
+    now: Option<WallTime>,
+    unindexed: Vec<(Bytes, Option<KeyState>)>,
+    /// The latest change among `unindexed`.
+    lsn: Lsn,
+}
+
+impl KeyScan {
+    /// Reads the store's key index. Returns the page, and the latest LSN that it depends on.
+    pub fn finish(self, store: &impl Store) -> Result<(Lsn, KeyPage), StoreError> {
+        let KeyScan { range, keys_max, now, unindexed, lsn } = self;
         let (mut found, mut until): StoredPage<KeyState> = (BTreeMap::new(), None);
         let mut bytes = 0;
-        self.store.keys(&range.from, &mut |key, state| {
-            if !is_within(key) {
-                return false;
-            }
+        let stopped_at = store.keys(&range, &mut |key, state| {
             bytes += key.len();
             let key = Bytes::copy_from_slice(key);
             found.insert(key.clone(), state.at(now));
@@ -104,16 +123,9 @@ impl<S: Store> Engine<S> {
             }
             goes_on
         })?;
-        let mut newest = Lsn(0);
-        let waiting = self.memtable.unindexed(&range.from).take_while(|(key, _)| is_within(key));
-        let waiting = waiting.map(|(key, (lsn, state))| {
-            newest = newest.max(*lsn);
-            (key, state.map(|state| state.at(now)))
-        });
-        let (keys, through) = lay_over((found, until), waiting, keys_max);
-        planted!(ExpiredKeysListed => let keys = self.misreport(keys));
-        planted!(CountersUnlisted | DeletedRegistersListed => let keys = self.misreport(keys));
-        Ok((newest, KeyPage { keys, through }))
+        let waiting = unindexed.iter().map(|(key, state)| (&key[..], *state));
+        let (keys, through) = lay_over((found, until.or(stopped_at)), waiting, keys_max, &range);
+        Ok((lsn, KeyPage { keys, through }))
     }
 }
 
@@ -127,6 +139,7 @@ fn lay_over<'a, T>(
     (mut found, stored_until): StoredPage<T>,
     mut waiting: impl Iterator<Item = (&'a [u8], Option<T>)>,
     keys_max: usize,
+    range: &KeyRange,
 ) -> (Vec<(Bytes, T)>, Option<Bytes>) {
     let mut waiting_until = None;
     for (key, state) in waiting.by_ref().take(keys_max) {
@@ -139,10 +152,7 @@ fn lay_over<'a, T>(
     }
     // If the store's page or the list of unflushed changes was cut off, the merged page must end at the
     // earlier cut-off key, because only one of the two sources was read beyond that key.
-    let until = match (stored_until, waiting_until.filter(|_| waiting.next().is_some())) {
-        (Some(stored), Some(waiting)) => Some(stored.min(waiting)),
-        (stored, waiting) => stored.or(waiting),
-    };
-    let covered = found.into_iter().take_while(|(key, _)| until.as_ref().is_none_or(|until| key <= until));
+    let until = range.first_end([stored_until, waiting_until.filter(|_| waiting.next().is_some())]);
+    let covered = range.walk(found.into_iter()).take_while(|(key, _)| range.reaches(until.as_ref(), key));
     (covered.collect(), until)
 }

@@ -1,9 +1,9 @@
 //! Deliberately wrong engine behaviour, for [planted bugs](starling_core::planted).
 
-use bytes::Bytes;
 use starling_core::causality::KeyState;
 use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
+use starling_core::wire::keys::KeyPage;
 
 use super::super::op::Stored;
 use super::{Engine, Store, Sums};
@@ -15,8 +15,8 @@ impl<S: Store> Engine<S> {
     }
 
     /// Replaces the states of listed keys with those that the active bug reports.
-    pub(super) fn misreport(&self, mut keys: Vec<(Bytes, KeyState)>) -> Vec<(Bytes, KeyState)> {
-        for (key, state) in &mut keys {
+    pub(super) fn misreport(&self, mut page: KeyPage) -> KeyPage {
+        for (key, state) in &mut page.keys {
             let stored = self.current(Slot::of_key(key), key).map(|current| current.stored);
             let Ok(Stored::Present(record)) = stored else { continue };
             if planted::is(Planted::CountersUnlisted) && record.is_counter() {
@@ -27,6 +27,6 @@ impl<S: Store> Engine<S> {
                 *state = KeyState::Values;
             }
         }
-        keys
+        page
     }
 }

@@ -140,10 +140,13 @@ fn listings_stay_complete_while_a_flush_writes_the_key_index() {
     let mut flush_batches = 0;
     while let Some(flush_batch) = engine.take_flush_batch(1_024) {
         assert_eq!(engine.flushed_through(), Lsn(0));
+        let scan_from_before = engine.scan_keys(Default::default(), usize::MAX, None);
         flush_batch.write_to(engine.store_mut()).unwrap();
         engine.flushed(flush_batch);
         flush_batches += 1;
-        assert_eq!(engine.key_page(&Default::default(), usize::MAX, None).unwrap().1.keys.len(), count);
+        for scan in [scan_from_before, engine.scan_keys(Default::default(), usize::MAX, None)] {
+            assert_eq!(scan.finish(engine.store()).unwrap().1.keys.len(), count);
+        }
     }
     assert_eq!(
         (flush_batches, engine.flushed_through(), engine.unflushed_bytes()),
@@ -161,7 +164,7 @@ fn register_is_listed_as_mixed_during_a_ballot_without_an_extra_index_write() {
     let mut apply = |records: Vec<Record>| {
         let listed = Vec::from_iter(records.into_iter().map(|record| {
             update(&mut engine, b"k", merge(record));
-            engine.key_page(&Default::default(), 9, None).unwrap().1.keys[0].1
+            engine.scan_keys(Default::default(), 9, None).finish(engine.store()).unwrap().1.keys[0].1
         }));
         sync(&mut engine);
         let batch = engine.take_flush_batch(100).unwrap();

@@ -6,6 +6,7 @@ use starling_core::causality::{Change, Dot, OperationId, Put, PutKind, Record};
 use starling_core::id::Actor;
 use starling_core::stored_value::Corrupt;
 use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::keys::KeyRange;
 
 use super::*;
 
@@ -103,13 +104,13 @@ fn due_records_are_found(mut store: impl Store) {
 }
 
 fn keys_are_indexed_over_all_slots(mut store: impl Store) {
-    fn listed(store: &impl Store, from: &[u8]) -> Vec<(Vec<u8>, IndexState)> {
+    fn listed(store: &impl Store, range: KeyRange) -> Vec<(Vec<u8>, IndexState)> {
         let mut keys = Vec::new();
         let mut first_three = |key: &[u8], state| {
             keys.push((key.to_vec(), state));
             keys.len() < 3
         };
-        store.keys(from, &mut first_three).unwrap();
+        assert_eq!(store.keys(&range, &mut first_three), Ok(None));
         keys
     }
     let (values, gone) = (IndexState(1 << 40), IndexState(2));
@@ -118,13 +119,19 @@ fn keys_are_indexed_over_all_slots(mut store: impl Store) {
         .index(&[entry(b"a", values), entry(b"b", gone), entry(b"c", values), entry(b"\xff", values)])
         .unwrap();
     let first = [(b"a".to_vec(), values), (b"b".to_vec(), gone), (b"c".to_vec(), values)];
-    assert_eq!(listed(&store, b""), first, "a page ends at the limit");
-    assert_eq!(listed(&store, b"b\0"), [(b"c".to_vec(), values), (b"\xff".to_vec(), values)]);
+    assert_eq!(listed(&store, KeyRange::default()), first, "a page ends at the limit");
+    assert_eq!(
+        listed(&store, KeyRange::default().after(b"b")),
+        [(b"c".to_vec(), values), (b"\xff".to_vec(), values)]
+    );
+    let reverse = KeyRange { from: "a".into(), to: None, reverse: true };
+    assert_eq!(listed(&store, reverse.clone().after(b"c")), [(b"b".to_vec(), gone), (b"a".to_vec(), values)]);
+    assert_eq!(listed(&store, reverse.after(b"0")), [], "the bounds are crossed");
     // `replace` touches the index only for removals.
     store.replace(&[lacks(9, b"a"), holds(4, b"b", 5), lacks(0, b"\xff")], Lsn(7)).unwrap();
-    assert_eq!(listed(&store, b""), [(b"b".to_vec(), gone), (b"c".to_vec(), values)]);
+    assert_eq!(listed(&store, KeyRange::default()), [(b"b".to_vec(), gone), (b"c".to_vec(), values)]);
     store.index(&[entry(b"b", values)]).unwrap();
-    assert_eq!(listed(&store, b""), [(b"b".to_vec(), values), (b"c".to_vec(), values)]);
+    assert_eq!(listed(&store, KeyRange::default()), [(b"b".to_vec(), values), (b"c".to_vec(), values)]);
 }
 
 fn what_is_put_in_comes_back(mut store: impl Store) {

@@ -16,6 +16,13 @@ entries! {
         checkers: &[ListedKeys],
         budget: 50,
     }
+    ReverseListingEndsLast {
+        name: "a reverse listing ends at the smallest end of the replicas' pages, as an ascending one does",
+        seen_in: OWN,
+        profile: profiles::SHORT_LISTINGS,
+        checkers: &[ListedKeys],
+        budget: 50,
+    }
     ListingBehindAPage {
         name: "a listing continues past the end of a replica's page, although that replica has more keys",
         seen_in: OWN,

@@ -13,13 +13,22 @@ fn create(folder: &Path) -> KeyIndex {
     index
 }
 
-fn listed(index: &KeyIndex, from: &[u8]) -> Result<Contents, StoreError> {
-    let mut found = Contents::new();
-    index.scan(from, &mut |key, state| {
-        assert!(found.keys().next_back().is_none_or(|last| &last[..] < key), "out of order");
-        found.insert(key.to_vec(), state).is_none()
-    })?;
-    Ok(found)
+fn listed(index: &KeyIndex) -> Result<Contents, StoreError> {
+    Ok(scanned(index, KeyRange::default())?.0.into_iter().collect())
+}
+
+type Entries = Vec<(Vec<u8>, IndexState)>;
+
+/// The entries of a range, and how many scans they took.
+fn scanned(index: &KeyIndex, mut range: KeyRange) -> Result<(Entries, usize), StoreError> {
+    let (mut found, mut scans) = (Vec::new(), 1);
+    while let Some(stop) = index.scan(&range, &mut |key, state| {
+        found.push((key.to_vec(), state));
+        true
+    })? {
+        (range, scans) = (range.after(&stop), scans + 1);
+    }
+    Ok((found, scans))
 }
 
 #[test]
@@ -42,8 +51,12 @@ fn index_agrees_with_a_map_across_compactions_and_restarts() {
             drop(index);
             index = KeyIndex::open(folder.path(), generation).unwrap();
         }
-        let from = (*rng.pick(&Vec::from_iter(model.keys())).unwrap()).clone();
-        assert!(listed(&index, &from) == Ok(model.clone().split_off(&from)), "round {round}");
+        for reverse in [false, true].repeat(5) {
+            let to = (rng.below(4) > 0).then(|| random_key(&mut rng).into());
+            let range = KeyRange { from: random_key(&mut rng).into(), to, reverse };
+            let expected = range.walk(model.clone().into_iter()).filter(|(key, _)| range.contains(key));
+            assert!(expected.eq(scanned(&index, range.clone()).unwrap().0), "round {round}");
+        }
     }
 }
 
@@ -56,7 +69,7 @@ fn outdated_or_partly_rebuilt_index_is_replaced() {
     drop(index);
     for _ in 0..2 {
         let index = KeyIndex::open(folder.path(), Some(2)).unwrap();
-        assert_eq!((index.is_complete(), listed(&index, b"")), (false, Ok(Contents::new())));
+        assert_eq!((index.is_complete(), listed(&index)), (false, Ok(Contents::new())));
         index.write(b"new", Some(IndexState(1))).unwrap();
         index.tree.flush().unwrap();
         assert_eq!(index.sync(), Ok(None));
@@ -70,7 +83,7 @@ fn corruption_never_changes_a_listing() {
         let (folder, mut rng) = (tempfile::tempdir().unwrap(), Rng::from_number(seed));
         let index = create(folder.path());
         (0..300).for_each(|_| index.write(&rng.bits().to_le_bytes().repeat(4), Some(IndexState(1))).unwrap());
-        let (generation, good) = (index.sync().unwrap(), listed(&index, b"").unwrap());
+        let (generation, good) = (index.sync().unwrap(), listed(&index).unwrap());
         drop(index);
         let mut files = files_in(&folder.path().join(if seed % 3 == 0 { "" } else { "tables" })).unwrap();
         files.sort();
@@ -84,7 +97,7 @@ fn corruption_never_changes_a_listing() {
         }
         fs::write(path, bytes).unwrap();
         let index = KeyIndex::open(folder.path(), generation).unwrap();
-        match listed(&index, b"") {
+        match listed(&index) {
             Ok(found) if index.is_complete() => assert!(found == good, "seed {seed}"),
             _ => noticed += 1,
         }

@@ -6,18 +6,20 @@
 
 use std::panic::catch_unwind;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 use std::{fmt, fs, io};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
 use lsm_tree::config::FilterPolicy;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter, Slice,
 };
+use starling_core::wire::keys::KeyRange;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::directory::files::{files_in, if_exists, sync_folder};
@@ -36,6 +38,15 @@ const LEVEL_0_TABLES: u8 = 8;
 /// At this many runs in level 0, a flush waits for the compaction. The library's format allows 255.
 const LEVEL_0_RUNS_MAX: usize = 64;
 
+/// A scan stops at the end of a table once it may have skipped this many removed keys.
+const SKIPPED_KEYS_MAX: u64 = if cfg!(test) { 10 } else { 50_000 };
+
+/// A scan that takes more CPU time than this has mostly skipped removed keys.
+const SLOW_SCAN: Duration = Duration::from_millis(5);
+
+/// A table's table of contents has a few dozen bytes for each of its few sections.
+const CONTENTS_BYTES_MAX: u64 = 64 << 10;
+
 /// There are no snapshots: reads see the latest entries, and compactions drop all others.
 const LATEST: SeqNo = SeqNo::MAX;
 
@@ -43,6 +54,8 @@ pub(super) struct Tree {
     tree: AnyTree,
     sequence: SequenceNumberCounter,
     compaction: Mutex<Option<JoinHandle<io::Result<()>>>>,
+    /// The CPU time of the slow scans since the last major compaction, in microseconds.
+    wasted_micros: Arc<AtomicU64>,
     stop: Stop,
 }
 
@@ -66,15 +79,44 @@ impl Tree {
             |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".tmp"));
         files_in(folder)?.iter().filter(|path| is_temporary(path)).try_for_each(fs::remove_file)?;
         folder.ancestors().take(2).try_for_each(sync_folder)?;
-        Ok(Tree { tree, sequence, compaction: Mutex::default(), stop })
+        Ok(Tree { tree, sequence, compaction: Mutex::default(), wasted_micros: Arc::default(), stop })
     }
 
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         self.tree.get(key, LATEST).map_err(to_io)
     }
 
-    pub(super) fn range(&self, from: Vec<u8>) -> impl Iterator<Item = io::Result<(Slice, Slice)>> {
-        self.tree.range(from.., LATEST, None).map(|entry| entry.into_inner().map_err(to_io))
+    pub(super) fn range(&self, range: &KeyRange) -> impl Iterator<Item = io::Result<(Slice, Slice)>> {
+        range
+            .walk(self.tree.range::<&[u8], _>(range.bounds(), LATEST, None))
+            .map(|entry| entry.into_inner().map_err(to_io))
+    }
+
+    /// The key, of at most `key_bytes_max`, at which a scan should stop. The library skips removed keys without a way to
+    /// count or interrupt that, but knows how many each table has.
+    pub(super) fn scan_limit(&self, range: &KeyRange, key_bytes_max: usize) -> Option<Bytes> {
+        let version = self.tree.current_version();
+        let mut ends = Vec::from_iter(version.iter_tables().filter_map(|table| {
+            let (keys, removed) = (&table.metadata.key_range, table.tombstone_count());
+            let end = if range.reverse { keys.min() } else { keys.max() };
+            (removed > 0 && end.len() <= key_bytes_max && range.contains(end)).then_some((end, removed))
+        }));
+        ends.sort_unstable_by(|one, other| range.compare(one.0, other.0));
+        let mut skipped = 0;
+        let (end, _) = ends.into_iter().find(|(_, removed)| {
+            skipped += removed;
+            skipped >= SKIPPED_KEYS_MAX
+        })?;
+        Some(Bytes::copy_from_slice(end))
+    }
+
+    /// Accounts for a scan. Starts a compaction once the slow ones have cost as much as it would.
+    pub(super) fn charge_scan(&self, cpu_time: Duration) -> io::Result<()> {
+        if cpu_time < SLOW_SCAN {
+            return Ok(());
+        }
+        self.wasted_micros.fetch_add(cpu_time.as_micros() as u64, Ordering::Relaxed);
+        if slows_scans(&self.tree, &self.wasted_micros) { self.start_compaction(false) } else { Ok(()) }
     }
 
     /// Writes or removes an entry.
@@ -90,15 +132,22 @@ impl Tree {
     pub(super) fn flush(&self) -> io::Result<()> {
         self.tree.rotate_memtable();
         self.tree.flush(&self.tree.get_flush_lock(), LATEST).map_err(to_io)?;
+        self.start_compaction(self.tree.l0_run_count() >= LEVEL_0_RUNS_MAX)
+    }
+
+    /// If a compaction is in progress, starts no other, unless it `must_wait` for that one.
+    fn start_compaction(&self, must_wait: bool) -> io::Result<()> {
         let mut compaction = lock(&self.compaction);
-        let must_wait = self.tree.l0_run_count() >= LEVEL_0_RUNS_MAX;
         if let Some(thread) = compaction.take_if(|thread| must_wait || thread.is_finished()) {
             thread.join().map_err(panicked)??;
         }
         if compaction.is_none() {
-            let tree = self.tree.clone();
-            *compaction =
-                Some(Builder::new().name("starling-index".to_owned()).spawn(move || compact(&tree))?);
+            let (tree, wasted_micros) = (self.tree.clone(), Arc::clone(&self.wasted_micros));
+            *compaction = Some(
+                Builder::new()
+                    .name("starling-index".to_owned())
+                    .spawn(move || compact(&tree, &wasted_micros))?,
+            );
         }
         Ok(())
     }
@@ -117,16 +166,24 @@ impl fmt::Debug for Tree {
     }
 }
 
+/// Whether removed keys have cost scans as much as a major compaction, which takes about a microsecond for each entry.
+fn slows_scans(tree: &AnyTree, wasted_micros: &AtomicU64) -> bool {
+    tree.tombstone_count() > 0 && wasted_micros.load(Ordering::Relaxed) > tree.approximate_len() as u64
+}
+
 /// Compacts until there is nothing left to do.
-fn compact(tree: &AnyTree) -> io::Result<()> {
+fn compact(tree: &AnyTree, wasted_micros: &AtomicU64) -> io::Result<()> {
     let levelled =
         Arc::new(Leveled::default().with_l0_threshold(LEVEL_0_TABLES).with_table_target_size(TABLE_BYTES));
     loop {
         let version = tree.current_version().id();
         // Levelled compaction waits for more writes, so it would not free the space after a mass deletion.
         let is_mostly_dead = 3 * tree.tombstone_count() > tree.approximate_len() as u64;
-        if is_mostly_dead && os::available(&tree.tree_config().path)?.bytes > 2 * tree.disk_space() {
+        if (is_mostly_dead || slows_scans(tree, wasted_micros))
+            && os::available(&tree.tree_config().path)?.bytes > 2 * tree.disk_space()
+        {
             tree.major_compact(TABLE_BYTES, LATEST).map_err(to_io)?;
+            wasted_micros.store(0, Ordering::Relaxed);
         }
         tree.compact(levelled.clone(), LATEST).map_err(to_io)?;
         if tree.current_version().id() == version {

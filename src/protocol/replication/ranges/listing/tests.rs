@@ -51,6 +51,14 @@ fn pages_are_merged_up_to_the_end_of_the_shortest() {
 }
 
 #[test]
+fn reverse_pages_are_merged_down_to_the_greatest_end() {
+    let one = page(&[("d", Values), ("c", Values)], Some("c"));
+    let other = page(&[("d", Values), ("b", Values), ("a", Values)], Some("a"));
+    let ask = ListKeys { range: KeyRange { reverse: true, ..KeyRange::default() }, ..ask() };
+    assert_eq!(merged(&[one, other], ask, &[&[OWN, B, C]]), listed(&["d", "c"], &[1], Some("c")));
+}
+
+#[test]
 fn key_is_decided_only_by_a_majority_of_each_replica_set() {
     let pages = [page(&[("a", Values), ("b", Values)], None), page(&[("a", Values), ("c", Deleted)], None)];
     assert_eq!(merged(&pages, ask(), &[&[OWN, B, C]]), listed(&["a", "b", "c"], &[1, 2], None));
@@ -68,13 +76,17 @@ fn key_with_a_ttl_is_decided_only_on_request_and_by_a_majority() {
 }
 
 fn ask() -> ListKeys {
-    ListKeys { range: KeyRange::default(), keys_max: 9, judges_expiry: true }
+    ListKeys { range: KeyRange::default(), keys_max: 9, judges_expiry: true, r: Level::Majority }
 }
 
 fn start(harness: &mut Harness) -> Vec<Output> {
+    start_with(harness, Level::Majority)
+}
+
+fn start_with(harness: &mut Harness, r: Level) -> Vec<Output> {
     let origin = Origin::Client { session: SessionId(1), id: 1 };
     harness.with_env(|coordinator, env| {
-        coordinator.start(origin, Request::ListKeys(ask()), Duration::from_secs(5), env);
+        coordinator.start(origin, Request::ListKeys(ListKeys { r, ..ask() }), Duration::from_secs(5), env);
     })
 }
 
@@ -138,6 +150,7 @@ fn silent_replicas_are_retried_and_named_in_the_error() {
     let out = answers(harness.wait_for(Duration::from_secs(6)));
     let [Answer::Refused(problem)] = &out[..] else { panic!("{out:?}") };
     assert_eq!(problem.code, Code::Timeout);
+    assert!(!problem.message.contains("r=one"), "no replica has replied: {problem}");
 }
 
 #[test]
@@ -163,6 +176,9 @@ fn listing_fails_immediately_if_too_few_replicas_can_be_reached() {
     let out = answers(start(&mut harness));
     let [Answer::Refused(problem)] = &out[..] else { panic!("{out:?}") };
     assert_eq!(problem.code, Code::Unavailable);
+    assert!(problem.message.contains("r=one would succeed"), "{problem}");
+    assert_eq!(answers(start_with(&mut harness, Level::One)), []);
+    assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&[], &[], None))]);
     harness.lose_connections_to(&[C]);
     assert_eq!(asked(&start(&mut harness)).len(), 1);
 }
@@ -179,10 +195,14 @@ fn node_with_an_unreadable_slot_lists_nothing() {
         result
     };
     assert_eq!(read(&mut harness, digest), Ok(()));
-    let purpose = DiskPurpose::ListKeys { from: B, request: RequestId(1) };
+    let purpose = DiskPurpose::ListKeys { from: B, request: RequestId(1), digest };
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), Some(purpose));
     harness.disk_requests.clear();
     assert!(matches!(read(&mut harness, SlotDigest(7)), Err(PeerRefusal::OtherRing(_))));
     harness.make_unreadable(false);
     assert_eq!(read(&mut harness, digest), Err(PeerRefusal::Rebuilding));
+    harness.with_env(|_, env| {
+        let page_from_before = key_pages::on_read(B, RequestId(1), digest, Some(KeyPage::default()), env);
+        assert_eq!(page_from_before, Err(PeerRefusal::Rebuilding));
+    });
 }

@@ -13,6 +13,7 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::ring::view::RingView;
 use starling_core::time::WallTime;
 use starling_core::wire::changes::{LogCursor, WatchCursor};
+use starling_core::wire::client::Level;
 use starling_core::wire::history::HistoryPage;
 
 /// The page returned by each member that has replied, with the id of its data directory.
@@ -72,7 +73,7 @@ pub(super) fn advance(
     };
     let logs: BTreeMap<NodeId, LogCursor> = view.members().map(|member| (member, log(member))).collect();
     let is_whole = |member| logs.get(&member).is_some_and(|log| log.gap_at.is_none());
-    let quorum = RingQuorum::new(view.replica_sets());
+    let quorum = RingQuorum::new(view.replica_sets(), Level::Majority);
     if old.cluster != view.cluster() || !quorum.is_possible(is_whole) {
         return None;
     }

@@ -13,7 +13,7 @@ use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::changes::{
     ChangePage, HistoryMessage, KeyChange, Lineage, PollChanges, WatchCursor,
 };
-use starling_core::wire::client::{Answer, Code, Problem};
+use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::history::{HistoryQuery, HistoryReply};
 use starling_core::wire::peer::PeerMessage;
 
@@ -98,7 +98,7 @@ impl Poll {
             deadline,
             started: env.node.node_time(),
             open: view.members().map(query_of).collect(),
-            quorum: RingQuorum::new(view.replica_sets()),
+            quorum: RingQuorum::new(view.replica_sets(), Level::Majority),
             view,
             cursor,
             resend_at: Moment::NEVER,
@@ -167,7 +167,7 @@ impl Poll {
             self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
                 && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
         };
-        if !RingQuorum::new(self.view.replica_sets()).is_possible(is_complete) {
+        if !RingQuorum::new(self.view.replica_sets(), Level::Majority).is_possible(is_complete) {
             align(&mut self.pages);
         }
         let advance = |old| cursor::advance(old, &self.view, &self.pages, self.started);
@@ -221,7 +221,7 @@ impl Poll {
                 keys_of.entry(*replica).or_default().push(key.clone());
             }
         }
-        self.quorum = RingQuorum::new(self.view.replica_sets());
+        self.quorum = RingQuorum::new(self.view.replica_sets(), Level::Majority);
         self.open.clear();
         for (member, (directory, page)) in &self.pages {
             if let Some(keys) = keys_of.remove(member) {

@@ -301,22 +301,23 @@ impl World {
     /// Checks that pages of any size list every key of all slots once and in order, with the state of its
     /// latest record.
     fn list_keys(&mut self) {
-        let (mut listed, mut from) = (Vec::new(), Bytes::new());
+        let (mut listed, mut range) =
+            (Vec::new(), KeyRange { reverse: self.rng.below(2) == 0, ..KeyRange::default() });
         loop {
             let keys_max = 1 + self.rng.index(4);
             let mut replies = Vec::new();
-            let request = DiskRequest::ListKeys { range: KeyRange { from, to: None }, keys_max, now: None };
+            let request = DiskRequest::ListKeys { range: range.clone(), keys_max, now: None };
             self.engine.submit(TICKET, request, &mut replies).unwrap();
             let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else {
                 panic!("no page")
             };
             listed.extend(page.keys);
             let Some(through) = page.through else { break };
-            from = [&through[..], b"\0"].concat().into();
+            range = range.after(&through);
         }
         let state =
             |(slot, key): &(Slot, Bytes)| Some((key.clone(), self.model.record(*slot, key)?.1?.key_state()));
-        assert_eq!(listed, self.keys.iter().filter_map(state).collect::<Vec<_>>());
+        assert_eq!(listed, Vec::from_iter(range.walk(self.keys.iter()).filter_map(state)));
     }
 
     fn drain(&mut self) {
