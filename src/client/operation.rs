@@ -25,7 +25,11 @@ use self::schedule::{FailedAttempt, Schedule, Step};
 use self::throttle::{Permit, Throttle};
 use super::cluster::Cluster;
 use super::cluster::connection::Attempt;
+use super::cluster::latency::RequestKind;
 use super::options::CommonOptions;
+
+/// Any node can coordinate a listing. The client fails over among this many, as among the replicas of a key.
+const LISTING_COORDINATORS: usize = 3;
 
 /// A kind of operation: the requests it sends and how it interprets their responses.
 pub(super) trait Operation {
@@ -262,7 +266,9 @@ impl Run<'_> {
             return;
         };
         let mut moves_at = self.cluster.check_progress(node, policy.kind, sent, policy.patience);
-        if let Target::Key(key) = policy.target {
+        if now >= moves_at && self.has_untried_coordinator(now) {
+            self.schedule.on_stall(&[], now);
+        } else if let Target::Key(key) = policy.target {
             let mut replicas = self.cluster.replicas(key, policy.kind, now);
             replicas.retain(|replica| replica.reachability == Reachability::Good);
             moves_at = routing::overtaken_at(&replicas, (node, sent), self.is_trial)
@@ -318,7 +324,16 @@ impl Run<'_> {
             candidate.is_replica && candidate.reachability == Reachability::Good && candidate.attempts == 0
         };
         !matches!(self.schedule.policy.target, Target::Node(_))
-            && self.candidates(&[], now).iter().any(is_untried_replica)
+            && (self.has_untried_coordinator(now) || self.candidates(&[], now).iter().any(is_untried_replica))
+    }
+
+    /// Whether the operation is a listing that another node may complete, such as one across a partition.
+    fn has_untried_coordinator(&self, now: Moment) -> bool {
+        let Schedule { policy, started, .. } = &self.schedule;
+        let is_untried = |node: &Candidate| node.attempts == 0 && node.reachability != Reachability::Down;
+        matches!((policy.kind, policy.target), (RequestKind::Listing { .. }, Target::Any))
+            && started.len() < LISTING_COORDINATORS
+            && self.candidates(&[], now).iter().any(is_untried)
     }
 
     /// The best node, and when its response counts as late.

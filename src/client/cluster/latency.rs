@@ -13,6 +13,9 @@ const HANDSHAKE_ERROR: Duration = Duration::from_millis(25);
 /// A measured distance is reliable after this many round trips with requests.
 const ROUND_TRIPS_TO_CONFIRM: u32 = 32;
 
+/// A page of a listing is large if it may have more keys than this.
+const SMALL_PAGE_KEYS_MAX: u32 = 100;
+
 /// A trial is overdue once it has been due for this long.
 const TRIAL_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
@@ -49,6 +52,10 @@ pub(crate) enum RequestKind {
     ConditionalWrite,
     /// The read of an atomic update.
     Fetch,
+    Listing {
+        r: Level,
+        is_large: bool,
+    },
     /// Its time depends on its size, so other requests say nothing about it.
     LargeWrite,
     /// These requests are not timed.
@@ -61,6 +68,9 @@ impl RequestKind {
             Request::DirectRead(_) => RequestKind::DirectRead,
             Request::Read(read) => RequestKind::Read(read.r),
             Request::Write(write) => RequestKind::of_write(write),
+            Request::ListKeys(list) => {
+                RequestKind::Listing { r: list.r, is_large: list.keys_max > SMALL_PAGE_KEYS_MAX }
+            }
             _ => RequestKind::Other,
         }
     }

@@ -13,9 +13,10 @@ use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 use super::batch;
 use super::get::Get;
 use crate::cluster::Cluster;
+use crate::cluster::latency::RequestKind;
 use crate::error::ReadError;
 use crate::operation::query::Query;
-use crate::operation::{self, Target};
+use crate::operation::{self, Policy, Target};
 use crate::options::CommonOptions;
 
 /// The page size unless [`List::limit`] overrides it.
@@ -154,10 +155,9 @@ impl List {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let extract = |answer| if let Answer::Keys(listed) = answer { Some(listed) } else { None };
         let query = Query { request: Request::ListKeys(ask), extract };
-        Ok(operation::run(&self.cluster, self.cluster.policy(target, self.options), query)
-            .await
-            .map_err(ReadError::new)?
-            .value)
+        let policy =
+            Policy { kind: RequestKind::of(&query.request), ..self.cluster.policy(target, self.options) };
+        Ok(operation::run(&self.cluster, policy, query).await.map_err(ReadError::new)?.value)
     }
 
     /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,
