@@ -106,6 +106,44 @@ fn corruption_never_changes_a_listing() {
 }
 
 #[test]
+fn no_corrupt_length_at_the_end_of_a_table_aborts_the_process() {
+    let folder = tempfile::tempdir().unwrap();
+    for offset in 1..200 {
+        let index = create(folder.path());
+        index.write(b"key", Some(IndexState(1))).unwrap();
+        let (generation, good) = (index.sync().unwrap(), listed(&index).unwrap());
+        drop(index);
+        let path = files_in(&folder.path().join("tables")).unwrap().remove(0);
+        let mut bytes = fs::read(&path).unwrap();
+        *bytes.iter_mut().nth_back(offset).unwrap() ^= 0xff;
+        fs::write(path, bytes).unwrap();
+        let index = KeyIndex::open(folder.path(), generation).unwrap();
+        assert!(!index.is_complete() || listed(&index) == Ok(good), "offset {offset}");
+    }
+}
+
+#[test]
+fn scan_over_removed_keys_stops_early_and_gets_them_compacted() {
+    let folder = tempfile::tempdir().unwrap();
+    let index = create(folder.path());
+    (0..1_000_u32).for_each(|number| index.write(&number.to_be_bytes(), Some(IndexState(1))).unwrap());
+    index.sync().unwrap();
+    (400..500_u32).for_each(|number| index.write(&number.to_be_bytes(), None).unwrap());
+    index.tree.flush().unwrap();
+    let scan = |reverse| {
+        let (found, scans) = scanned(&index, KeyRange { reverse, ..KeyRange::default() }).unwrap();
+        assert_eq!(found.len(), 900);
+        scans
+    };
+    assert!(index.tree.scan_limit(&KeyRange::default(), 9).is_some() && scan(false) <= 2 && scan(true) <= 2);
+    let started = Instant::now();
+    while scan(false) > 1 {
+        assert!(started.elapsed() < Duration::from_secs(30), "timed out");
+        index.tree.charge_scan(Duration::from_secs(1)).unwrap();
+    }
+}
+
+#[test]
 fn mass_deletion_frees_its_space() {
     let folder = tempfile::tempdir().unwrap();
     let keys = || (0..2_000_u64).map(|number| number.to_le_bytes().repeat(20));

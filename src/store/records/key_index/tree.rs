@@ -2,8 +2,10 @@
 //!
 //! The library has no log: a write is durable once its memtable has been flushed. It syncs a new table and its directory,
 //! then the new list of tables, and then renames the file `current`, which points to that list. Every block of a table has
-//! a checksum. So has the list, but the library never verifies that one, and this module does.
+//! a checksum. So have the list and each table's table of contents, which this module verifies, because the library
+//! allocates memory for the lengths in them unchecked, and would abort the process.
 
+use std::os::unix::fs::FileExt;
 use std::panic::catch_unwind;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -63,6 +65,7 @@ impl Tree {
     /// Opens or creates a tree.
     pub(super) fn open(folder: &Path) -> io::Result<Tree> {
         verify_list_of_tables(folder)?;
+        remove_unreadable_tables(folder)?;
         let (sequence, stop) = (SequenceNumberCounter::default(), Stop::default());
         let open = || {
             Config::new(folder, sequence.clone(), SequenceNumberCounter::default())
@@ -220,6 +223,31 @@ fn verify_list_of_tables(folder: &Path) -> io::Result<()> {
     let list = fs::read(folder.join(format!("v{}", current.try_get_u64_le()?)))?;
     let is_intact = current.try_get_u128_le()? == xxh3_128(&list);
     if is_intact { Ok(()) } else { Err(io::Error::other("its list of tables is corrupt")) }
+}
+
+/// A crash leaves unfinished tables, which are not on the list. If the library misses one that is, it fails to open.
+fn remove_unreadable_tables(folder: &Path) -> io::Result<()> {
+    for path in if_exists(files_in(&folder.join("tables")))?.unwrap_or_default() {
+        if !has_intact_contents(&fs::File::open(&path)?)? {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// A table ends with its table of contents, 6 fixed bytes, and the XXH3 (16), position (8) and length (8) of the former.
+fn has_intact_contents(table: &fs::File) -> io::Result<bool> {
+    let length = table.metadata()?.len();
+    let start = length.saturating_sub(CONTENTS_BYTES_MAX);
+    let mut end = vec![0; (length - start) as usize];
+    table.read_exact_at(&mut end, start)?;
+    let Some((rest, trailer)) = end.split_last_chunk::<38>() else { return Ok(false) };
+    let mut trailer = &trailer[6..];
+    let (checksum, position) = (trailer.get_u128_le(), trailer.get_u64_le());
+    Ok(position
+        .checked_sub(start)
+        .and_then(|at| rest.get(at as usize..))
+        .is_some_and(|contents| xxh3_128(contents) == checksum))
 }
 
 fn to_io(error: lsm_tree::Error) -> io::Error {
