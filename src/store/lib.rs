@@ -25,7 +25,7 @@
 //! | `directory` | the data directory: its lock, format, stores and free space |
 //! | `log` | the write-ahead log |
 //! | `records` | the store: each record's header in sled, its values in the value log, and the key index |
-//! | `loader` | reads records on a pool of threads, ahead of the requests that need them |
+//! | `loader` | reads the key index, and records ahead of the requests that need them, on a pool of threads |
 //! | `sled` | everything that depends on sled, including a reader for its files |
 //! | `store_thread` | flushes, checkpoints, scrub and compaction |
 
@@ -164,10 +164,7 @@ impl Disk {
             self.suspect_slots.report_new(replies);
             return Ok(());
         }
-        if matches!(request, DiskRequest::ListKeys { .. }) && !self.is_verified() {
-            replies.push(DiskReply::KeysListed { ticket, lsn: Lsn(0), page: None });
-            return Ok(());
-        }
+        let Some(request) = self.defer_listing(ticket, request, replies) else { return Ok(()) };
         if let DiskRequest::DropCorrupt { slot } = request {
             self.pending_drops.push_back((ticket, slot));
             return self.run_pending_drops(replies);
@@ -242,6 +239,7 @@ impl Disk {
             self.writer_busy_since = Some(Instant::now());
             self.writer.send(WriterJob::Write(group));
         }
+        self.dispatch_listings();
         self.loader.dispatch(self.engine.store());
         if self.store_busy_since.is_none() {
             let now = Instant::now();
@@ -444,6 +442,10 @@ impl Disk {
                 self.on_store_job_done(result);
             }
             Event::Loaded(report) => self.on_load_report(report, replies),
+            Event::Listed { thread, ticket, lsn, page } => {
+                self.on_listed(thread);
+                replies.push(DiskReply::KeysListed { ticket, lsn, page: Some(page) });
+            }
             Event::Idle => self.store_sleeps_until = None,
             Event::Failed(reason) => {
                 self.poison(reason);
@@ -519,6 +521,7 @@ impl Disk {
     }
 
     fn check_stall(&mut self) -> Result<(), Poisoned> {
+        let limit = self.options.stall_limit;
         let threads = [
             ("log", self.writer_busy_since),
             ("store", self.store_busy_since),
@@ -531,8 +534,8 @@ impl Disk {
                     self.options.stall_limit
                 )));
             }
+            None => Ok(()),
         }
-        Ok(())
     }
 
     fn check_poison(&self) -> Result<(), Poisoned> {

@@ -11,6 +11,7 @@
 //! store only for keys that are not in memory, so a write after the load is harmless until it is flushed.
 //! Loads therefore become invalid whenever a flush begins.
 
+mod listings;
 mod scans;
 
 use std::collections::VecDeque;
@@ -19,7 +20,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use starling_core::ring::slot::Slot;
-use starling_protocol::storage::op::DiskReply;
+use starling_core::time::WallTime;
+use starling_core::wire::keys::KeyRange;
+use starling_protocol::storage::engine::KeyScan;
+use starling_protocol::storage::op::{DiskReply, Ticket};
 
 use self::scans::Scan;
 use crate::Disk;
@@ -47,6 +51,11 @@ struct Load {
     generation: u64,
 }
 
+enum Job {
+    Load(LoadJob),
+    List(Ticket, KeyScan),
+}
+
 /// A job has loads of one kind, so that a hash does not wait for other keys' values.
 struct LoadJob {
     wanted: Wanted,
@@ -63,7 +72,7 @@ pub(super) struct LoadReport {
 }
 
 struct LoadThread {
-    worker: Worker<(SledStore, LoadJob)>,
+    worker: Worker<(SledStore, Job)>,
     busy_since: Option<Instant>,
 }
 
@@ -73,6 +82,9 @@ pub(super) struct Loader {
     /// Indexed by [`Wanted`].
     queues: [VecDeque<Load>; 2],
     scans: VecDeque<LoadJob>,
+    /// The `ListKeys` requests that wait for a thread.
+    listings: VecDeque<(Ticket, KeyRange, usize, Option<WallTime>)>,
+    running_listings: usize,
     finished: Vec<(Load, Wanted, Option<Loaded>)>,
     /// Incremented whenever the loads so far become invalid.
     generation: u64,
@@ -81,8 +93,18 @@ pub(super) struct Loader {
 
 impl Loader {
     pub(super) fn new(reporter: Reporter) -> Loader {
-        let (threads, queues, scans, finished) = Default::default();
-        Loader { threads, reporter, queues, scans, finished, generation: 0, checks_left: CHECKS_AFTER_MISS }
+        let (threads, queues, scans, listings, running_listings, finished, generation) = Default::default();
+        Loader {
+            threads,
+            reporter,
+            queues,
+            scans,
+            listings,
+            running_listings,
+            finished,
+            generation,
+            checks_left: CHECKS_AFTER_MISS,
+        }
     }
 
     /// Gives the queued loads to idle threads.
@@ -92,7 +114,7 @@ impl Loader {
             && let Some(thread) = self.idle_thread()
             && let Some(job) = self.scans.pop_front()
         {
-            self.start_job(thread, store, job);
+            self.start_job(thread, store, Job::Load(job));
         }
         for wanted in [Wanted::Hash, Wanted::Record] {
             while !self.queues[wanted as usize].is_empty()
@@ -100,7 +122,7 @@ impl Loader {
             {
                 let queue = &mut self.queues[wanted as usize];
                 let loads = queue.drain(..queue.len().min(JOB_KEYS_MAX)).collect();
-                self.start_job(thread, store, LoadJob { wanted, loads, scan: None });
+                self.start_job(thread, store, Job::Load(LoadJob { wanted, loads, scan: None }));
             }
             let queue = &mut self.queues[wanted as usize];
             if self.threads.is_empty() && !queue.is_empty() {
@@ -109,6 +131,11 @@ impl Loader {
                 (self.reporter.wake)();
             }
         }
+    }
+
+    /// Whether a thread exists or can be started.
+    fn has_threads(&mut self) -> bool {
+        !self.threads.is_empty() || self.idle_thread().is_some()
     }
 
     fn idle_thread(&mut self) -> Option<usize> {
@@ -121,14 +148,14 @@ impl Loader {
         (thread < self.threads.len()).then_some(thread)
     }
 
-    fn start_job(&mut self, thread: usize, store: &SledStore, job: LoadJob) {
+    fn start_job(&mut self, thread: usize, store: &SledStore, job: Job) {
         self.threads[thread].busy_since = Some(Instant::now());
         self.threads[thread].worker.send((store.new_handle(), job));
     }
 
     /// Drops the loads that have not started.
     pub(super) fn clear_queues(&mut self) {
-        (self.queues, self.scans) = Default::default();
+        (self.queues, self.scans, self.listings) = Default::default();
     }
 
     /// When the oldest running job started.
@@ -142,11 +169,22 @@ impl Loader {
     }
 }
 
-fn run_jobs(thread: usize, jobs: &Receiver<(SledStore, LoadJob)>, reporter: &Reporter) -> Result<(), String> {
+fn run_jobs(thread: usize, jobs: &Receiver<(SledStore, Job)>, reporter: &Reporter) -> Result<(), String> {
     for (store, job) in jobs {
-        let results = store.load(job.loads.iter().map(|load| &load.key), job.wanted);
-        let results = results.map_err(|error| error.to_string())?;
-        reporter.report(Event::Loaded(LoadReport { thread, job, results }));
+        reporter.report(match job {
+            Job::Load(job) => {
+                let results = store.load(job.loads.iter().map(|load| &load.key), job.wanted);
+                Event::Loaded(LoadReport {
+                    thread,
+                    job,
+                    results: results.map_err(|error| error.to_string())?,
+                })
+            }
+            Job::List(ticket, scan) => {
+                let (lsn, page) = scan.finish(&store).map_err(|error| error.0)?;
+                Event::Listed { thread, ticket, lsn, page }
+            }
+        });
     }
     Ok(())
 }

@@ -57,11 +57,29 @@ fn store_folders(path: &Path) -> Vec<String> {
 
 /// The number of keys in the key index.
 fn listed(disk: &mut Disk) -> u64 {
-    let (range, mut replies) = (KeyRange { from: Bytes::new(), to: None }, Vec::new());
-    disk.submit(Ticket(3), DiskRequest::ListKeys { range, keys_max: 10_000, now: None }, &mut replies)
-        .unwrap();
-    let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else { panic!("no page") };
-    page.keys.len() as u64
+    try_to_list(disk).unwrap()
+}
+
+fn try_to_list(disk: &mut Disk) -> Result<u64, Poisoned> {
+    let (mut count, mut rest, mut replies) = (0, Some(KeyRange::default()), Vec::new());
+    while let Some(range) = rest {
+        disk.submit(
+            Ticket(3),
+            DiskRequest::ListKeys { range: range.clone(), keys_max: 10_000, now: None },
+            &mut replies,
+        )?;
+        assert!(replies.is_empty(), "the index is read on another thread");
+        let page = loop {
+            disk.wait(Duration::from_secs(1), &mut replies)?;
+            let page = |reply| if let DiskReply::KeysListed { page, .. } = reply { Some(page) } else { None };
+            if let Some(page) = replies.drain(..).find_map(page) {
+                break page.unwrap();
+            }
+        };
+        count += page.keys.len() as u64;
+        rest = page.through.map(|through| range.after(&through));
+    }
+    Ok(count)
 }
 
 /// Flips a bit wherever a file contains these bytes.
@@ -638,8 +656,7 @@ fn missing_outdated_or_corrupt_key_index_is_rebuilt() {
     let tables = directory::files::files_in(&index.join("tables")).unwrap();
     tables.iter().for_each(|table| flip_bit_in(table, b"key 8"));
     let mut disk = open_verified(folder.path());
-    let list = DiskRequest::ListKeys { range: KeyRange::default(), keys_max: 10_000, now: None };
-    let error = disk.submit(Ticket(1), list, &mut Vec::new()).unwrap_err();
+    let error = try_to_list(&mut disk).unwrap_err();
     assert!(error.0.contains("the next start will rebuild"), "{error}");
     // A failed database is never closed, so continue with a copy.
     let restarted = tempfile::tempdir().unwrap();

@@ -12,7 +12,9 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use starling_core::id::Lsn;
+use starling_core::wire::keys::KeyPage;
 use starling_protocol::storage::log::Group;
+use starling_protocol::storage::op::Ticket;
 
 use super::loader::LoadReport;
 use super::log::SegmentedLog;
@@ -49,6 +51,8 @@ pub(super) enum Event {
     Idle,
     /// A loader has finished a job.
     Loaded(LoadReport),
+    /// A loader has read a page of the key index.
+    Listed { thread: usize, ticket: Ticket, lsn: Lsn, page: KeyPage },
     /// A job failed, and the thread has exited.
     Failed(String),
 }
