@@ -291,7 +291,7 @@ impl Disk {
         let mut replies = Vec::new();
         let step = Duration::from_secs(1);
         self.loader.clear_queues();
-        while self.loader.busy_since().is_some() {
+        while self.loader.is_busy() {
             self.wait(step, &mut replies)?;
         }
         let is_drained = |disk: &Disk| {
@@ -523,16 +523,13 @@ impl Disk {
     fn check_stall(&mut self) -> Result<(), Poisoned> {
         let limit = self.options.stall_limit;
         let threads = [
-            ("log", self.writer_busy_since),
-            ("store", self.store_busy_since),
-            ("load", self.loader.busy_since()),
+            ("log", self.writer.is_hung(self.writer_busy_since, limit)),
+            ("store", self.store_thread.is_hung(self.store_busy_since, limit)),
+            ("load", self.loader.is_hung(limit)),
         ];
-        for (thread, since) in threads {
-            if since.is_some_and(|since| since.elapsed() > self.options.stall_limit) {
-                return Err(self.poison(format!(
-                    "the {thread} thread has not responded for {:?}",
-                    self.options.stall_limit
-                )));
+        match threads.into_iter().find(|(_, is_hung)| *is_hung) {
+            Some((thread, _)) => {
+                Err(self.poison(format!("the {thread} thread has not responded for {limit:?}")))
             }
             None => Ok(()),
         }

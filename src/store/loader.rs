@@ -16,7 +16,7 @@ mod scans;
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_core::ring::slot::Slot;
@@ -158,9 +158,13 @@ impl Loader {
         (self.queues, self.scans, self.listings) = Default::default();
     }
 
-    /// When the oldest running job started.
-    pub(super) fn busy_since(&self) -> Option<Instant> {
-        self.threads.iter().filter_map(|thread| thread.busy_since).min()
+    pub(super) fn is_busy(&self) -> bool {
+        self.threads.iter().any(|thread| thread.busy_since.is_some())
+    }
+
+    /// See [`Worker::is_hung`].
+    pub(super) fn is_hung(&self, limit: Duration) -> bool {
+        self.threads.iter().any(|thread| thread.worker.is_hung(thread.busy_since, limit))
     }
 
     /// See [`Worker::abandon`].

@@ -34,7 +34,7 @@ pub struct DiskOptions {
     /// Refuse updates other than deletes when the file system has fewer free bytes than this. Default 512
     /// MiB.
     pub free_space_floor: u64,
-    /// A disk thread that spends longer than this on one job counts as hung, and the disk as failed. Default
+    /// A disk thread that makes no progress for this long counts as hung, and the disk as failed. Default
     /// 60 s. sled is known to hang when another program fills the disk.
     pub stall_limit: Duration,
     /// The maximum time that startup spends reading the store before the node serves. Default 10 s.

@@ -42,6 +42,7 @@ use self::loading::{Loaded, LoadedRecords, RecentReads};
 use self::usage::Usage;
 use self::value_log::ValueLog;
 use super::sled::Database;
+use super::worker::note_progress;
 use super::{DiskOptions, OpenError};
 
 /// The name of the file that identifies this layout.
@@ -171,6 +172,7 @@ impl SledStore {
     }
 
     fn record_unless_missing(&self, header: Header<'_>) -> io::Result<Option<StoredValue>> {
+        note_progress();
         header.join(|body| self.values.read_into(header.body, body))
     }
 }
@@ -279,7 +281,7 @@ pub(crate) fn open_value_log(folder: &Path, options: &DiskOptions) -> io::Result
 }
 
 /// Ignores lock poisoning: after a panic the store counts as failed and is not used again.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

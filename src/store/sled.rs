@@ -36,6 +36,7 @@ use self::compression::{compress, decompress};
 use self::durability::DatabaseSync;
 use super::OpenError;
 use super::directory::files::{disk_usage, files_in, if_exists, sync_folder};
+use super::worker::note_progress;
 
 /// The usual limit of a block's size before compression. A page holds up to 16 blocks, and a flipped bit in it costs all
 /// of their slots, whereas one in the value log costs a single record.
@@ -149,6 +150,7 @@ impl Database {
                 let (key, stored) = found?;
                 // Once for each page is enough, and a page that has split has at least eight blocks.
                 if index % 8 == 0 {
+                    note_progress();
                     hasten_eviction(db, &key, &stored)?;
                 }
                 if !visit(&key, decompress(&stored)?)? {
@@ -273,6 +275,7 @@ impl Database {
 
     /// Calls sled, unless the store has failed.
     fn call<T>(&self, call: impl FnOnce(&Db) -> sled::Result<T>) -> Result<T, StoreError> {
+        note_progress();
         self.check()?;
         let Some(db) = self.db.as_ref() else { return Err(failed("it is closed")) };
         match catch_unwind(AssertUnwindSafe(|| call(db))) {

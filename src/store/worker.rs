@@ -4,10 +4,11 @@
 //! Each thread runs its jobs in order and reports each result. A failure or panic is reported and stops the
 //! thread. Nothing is retried, because the state after a failed write or sync is unknown.
 
+use std::cell::OnceCell;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
+use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ use starling_protocol::storage::op::Ticket;
 
 use super::loader::LoadReport;
 use super::log::SegmentedLog;
+use super::records::lock;
 use super::records::usage::StoreSize;
 use super::sled::panic_message;
 use super::store_thread::JobResult;
@@ -72,10 +74,21 @@ impl Reporter {
     }
 }
 
+thread_local! {
+    /// A worker's [`Worker::progressed_at`].
+    static PROGRESSED_AT: OnceCell<Arc<Mutex<Instant>>> = const { OnceCell::new() };
+}
+
+/// Notes that the current thread has finished a step of its job. On a slow disk, a large job takes many minutes.
+pub(crate) fn note_progress() {
+    PROGRESSED_AT.with(|at| at.get().map(|at| *lock(at) = Instant::now()));
+}
+
 /// A thread and its job queue. The thread exits when the queue is closed.
 pub(super) struct Worker<J> {
     jobs: Option<Sender<J>>,
     thread: Option<JoinHandle<()>>,
+    progressed_at: Arc<Mutex<Instant>>,
 }
 
 impl<J: Send + 'static> Worker<J> {
@@ -85,7 +98,10 @@ impl<J: Send + 'static> Worker<J> {
         run: impl FnOnce(&Receiver<J>, &Reporter) -> Result<(), String> + Send + 'static,
     ) -> io::Result<Worker<J>> {
         let (jobs, inbox) = channel();
+        let progressed_at = Arc::new(Mutex::new(Instant::now()));
+        let shared = Arc::clone(&progressed_at);
         let thread = Builder::new().name(name.to_owned()).spawn(move || {
+            let _ = PROGRESSED_AT.with(|at| at.set(shared));
             let outcome = catch_unwind(AssertUnwindSafe(|| run(&inbox, &reporter)));
             match outcome {
                 Ok(Ok(())) => {}
@@ -93,7 +109,12 @@ impl<J: Send + 'static> Worker<J> {
                 Err(panic) => reporter.report(Event::Failed(panic_message(panic.as_ref()))),
             }
         })?;
-        Ok(Worker { jobs: Some(jobs), thread: Some(thread) })
+        Ok(Worker { jobs: Some(jobs), thread: Some(thread), progressed_at })
+    }
+
+    /// Whether the thread has been busy for longer than `limit` without [progress](note_progress).
+    pub(super) fn is_hung(&self, busy_since: Option<Instant>, limit: Duration) -> bool {
+        busy_since.is_some_and(|since| since.elapsed() > limit && lock(&self.progressed_at).elapsed() > limit)
     }
 
     /// Queues a job. If the thread has exited, it has already reported why.
@@ -171,4 +192,30 @@ pub(super) fn writer(
 
 fn log_failed(error: io::Error) -> String {
     format!("cannot write to the log: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_job_is_hung_only_without_progress() {
+        let (limit, (events, _unread), (done, steps)) = (Duration::from_secs(60), channel(), channel());
+        let run = move |jobs: &Receiver<()>, _: &Reporter| {
+            jobs.iter()
+                .try_for_each(|()| {
+                    note_progress();
+                    done.send(())
+                })
+                .map_err(|error| error.to_string())
+        };
+        let worker = Worker::spawn("test", Reporter { events, wake: Arc::new(|| ()) }, run).unwrap();
+        let long_ago = Instant::now() - 2 * limit;
+        *lock(&worker.progressed_at) = long_ago;
+        assert!(worker.is_hung(Some(long_ago), limit));
+        assert!(!worker.is_hung(None, limit) && !worker.is_hung(Some(Instant::now()), limit));
+        worker.send(());
+        steps.recv().unwrap();
+        assert!(!worker.is_hung(Some(long_ago), limit));
+    }
 }

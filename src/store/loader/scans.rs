@@ -28,7 +28,7 @@ impl Disk {
         let missing = keys.iter().filter(|key| engine.needs_store(Slot::of_key(key), key));
         let loads =
             Vec::from_iter(missing.map(|key| Load { key: key.clone(), generation: loader.generation }));
-        if loads.is_empty() || loader.threads.is_empty() && loader.idle_thread().is_none() {
+        if loads.is_empty() || !loader.has_threads() {
             return Some(request);
         }
         let scan = Scan { ticket, keys: keys.clone(), bytes_max: *bytes_max };

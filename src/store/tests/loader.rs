@@ -117,7 +117,7 @@ fn load_does_not_hide_a_later_write_that_has_been_flushed() {
         let mut disk = cold_disk(folder.path(), &[value(1)]);
         start_load(&mut disk, key(0), Wanted::Record);
         disk.dispatch_jobs();
-        wait_until(&mut disk, |disk| disk.loader.busy_since().is_none());
+        wait_until(&mut disk, |disk| !disk.loader.is_busy());
         if is_taken_before_the_write {
             assert_eq!(disk.take_loaded(), [(key(0), Wanted::Record)]);
         }

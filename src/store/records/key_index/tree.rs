@@ -28,6 +28,7 @@ use crate::directory::files::{files_in, if_exists, sync_folder};
 use crate::directory::os;
 use crate::records::lock;
 use crate::sled::panic_message;
+use crate::worker::note_progress;
 
 const MEMTABLE_BYTES_MAX: u64 = 16 << 20;
 const CACHE_BYTES: u64 = 4 << 20;
@@ -133,6 +134,7 @@ impl Tree {
 
     /// Makes all writes durable. Also reports the failure of an earlier compaction.
     pub(super) fn flush(&self) -> io::Result<()> {
+        note_progress();
         self.tree.rotate_memtable();
         self.tree.flush(&self.tree.get_flush_lock(), LATEST).map_err(to_io)?;
         self.start_compaction(self.tree.l0_run_count() >= LEVEL_0_RUNS_MAX)
