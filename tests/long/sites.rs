@@ -156,9 +156,10 @@ fn print_latencies(client: &Client, prefix: &str) {
         };
         let keys = (0..).map(|number| format!("{prefix}/register/{number}"));
         let keys: Vec<String> = keys.filter(is_at_site).take(SAMPLES).collect();
-        let created =
-            block_on(client.batch(keys.iter().map(|key| client.put_if(key, Condition::Absent, "old"))));
-        assert!(created.iter().all(Result::is_ok));
+        // One at a time, because a batch can make a first replica look slow.
+        for key in &keys {
+            block_on(client.put_if(key, Condition::Absent, "old").into_future()).unwrap();
+        }
         print_latency(&keys, async |key| {
             let decided = client.put_if(key, Condition::Value("old".into()), &VALUE[..]).await.unwrap();
             let Decided::Done(receipt) = decided else { panic!("the condition failed") };
