@@ -508,7 +508,8 @@ impl Disk {
         if self.scrub.is_verified() && !self.is_closing {
             self.check_space();
             self.compaction.collect_values_if_needed(self.store_size, self.space.free_bytes(), &self.options);
-            self.compaction.shrink_database_if_needed(self.database_bytes(), self.store_size, &self.options);
+            let (bytes, is_full) = (self.database_bytes(), self.space.is_below_floor());
+            self.compaction.shrink_database_if_needed(bytes, self.store_size, is_full, &self.options);
         }
     }
 

@@ -122,7 +122,13 @@ impl StoreThread {
                         Target::ValueLog => self.compact_values(room)?,
                         Target::Database => {
                             let size = self.usage.size(&self.store.values.lengths());
-                            self.database_compactor.step(&mut self.store, size.headers(), room)?
+                            let progress =
+                                self.database_compactor.step(&mut self.store, size.headers(), room)?;
+                            // The index holds the same removed keys.
+                            if matches!(progress, Progress::Finished | Progress::OutOfSpace) {
+                                self.store.index.compact()?;
+                            }
+                            progress
                         }
                     };
                     JobResult::Compacted(progress, self.store.clone())

@@ -143,6 +143,11 @@ impl KeyIndex {
         Ok(stop.filter(|_| goes_on).map(|stop| stop.slice(KEY_PREFIX.len()..)))
     }
 
+    /// Starts freeing the space of removed keys, if the disk has room for a copy of the index.
+    pub(crate) fn compact(&self) -> Result<(), StoreError> {
+        self.tree.compact_soon().map_err(failed)
+    }
+
     /// Makes a complete index durable, and returns its generation.
     pub(super) fn sync(&self) -> Result<Option<u64>, StoreError> {
         let mut progress = lock(&self.progress);

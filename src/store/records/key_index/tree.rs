@@ -123,6 +123,11 @@ impl Tree {
         if slows_scans(&self.tree, &self.wasted_micros) { self.start_compaction(false) } else { Ok(()) }
     }
 
+    /// Starts a major compaction if there are removed keys, as if they had slowed scans.
+    pub(super) fn compact_soon(&self) -> io::Result<()> {
+        self.charge_scan(SLOW_SCAN + Duration::from_micros(2 * self.tree.approximate_len() as u64))
+    }
+
     /// Writes or removes an entry.
     pub(super) fn write(&self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         let (_, memtable_bytes) = match value {

@@ -23,8 +23,8 @@ use crate::records::value_log::{self, ValueLog};
 use crate::records::{APPLIED_LSN_KEY, INDEX_GENERATION_KEY, SLED_SEGMENT_BYTES, SledStore, open_value_log};
 use crate::sled::Database;
 
-/// A generous bound on the size of a copy, relative to its headers.
-const COPY_SPACE_FACTOR: u64 = 8;
+/// The expected size of a copy, relative to its headers. A larger one is abandoned if it runs out of room.
+const COPY_SPACE_FACTOR: u64 = 3;
 
 /// See the [module](self).
 pub(crate) struct DatabaseCompactor {
@@ -74,7 +74,9 @@ impl DatabaseCompactor {
                 self.discard(copy);
                 return Ok(Progress::Outdated);
             }
-            Some(State::Copying(copy)) if room + copy.database.disk_bytes() < needed => {
+            Some(State::Copying(copy))
+                if room < needed.saturating_sub(copy.database.disk_bytes()).max(SLED_SEGMENT_BYTES) =>
+            {
                 self.discard(copy);
                 return Ok(Progress::OutOfSpace);
             }

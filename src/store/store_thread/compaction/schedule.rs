@@ -16,6 +16,9 @@ pub(super) const GARBAGE_PERCENT_MIN: u64 = 2;
 /// shrunk, it is a few times their size.
 const DATABASE_FACTOR_MAX: u64 = 16;
 
+/// On a full disk, it is compacted once the headers have shrunk by this share.
+const FULL_DISK_SHRINK_PERCENT: u64 = 5;
+
 /// After an outdated copy of the database, the next one waits this many times as long as it took.
 const BACK_OFF_FACTOR: u32 = 10;
 
@@ -35,6 +38,8 @@ pub(crate) struct DatabaseHistory {
     /// The size of the file and of the headers after the last compaction. The next one waits until the file
     /// has doubled or the headers have halved.
     pub(crate) compacted: (u64, u64),
+    /// The largest size of the headers since the last attempt that ran to its end; `None` before the first.
+    peak_headers: Option<u64>,
     started: Option<Instant>,
     not_before: Option<Instant>,
     /// A failed database stays in memory, so there is no second attempt.
@@ -54,14 +59,26 @@ enum State {
 }
 
 impl CompactionSchedule {
-    /// Starts a compaction if sled's file, which takes `bytes`, is much larger than its contents.
-    pub(crate) fn shrink_database_if_needed(&mut self, bytes: u64, size: StoreSize, options: &DiskOptions) {
+    /// Starts a compaction if sled's file, which takes `bytes`, is much larger than its contents, or if a full disk would
+    /// get back the space of removed keys.
+    pub(crate) fn shrink_database_if_needed(
+        &mut self,
+        bytes: u64,
+        size: StoreSize,
+        is_full: bool,
+        options: &DiskOptions,
+    ) {
+        self.database.peak_headers = self.database.peak_headers.map(|peak| peak.max(size.headers()));
+        let has_shrunk = |peak| 100 * size.headers() < (100 - FULL_DISK_SHRINK_PERCENT) * peak;
+        let frees_space = is_full
+            && bytes > options.compact_floor_bytes
+            && self.database.peak_headers.is_none_or(has_shrunk);
         let DatabaseHistory { compacted: (last_bytes, last_headers), not_before, has_failed, .. } =
             self.database;
         let is_too_large = bytes > (size.headers() * DATABASE_FACTOR_MAX).max(options.compact_floor_bytes);
         let has_changed = bytes > 2 * last_bytes || 2 * size.headers() < last_headers;
         let may_start = !self.is_running() && !has_failed && not_before <= Some(Instant::now());
-        if is_too_large && has_changed && may_start {
+        if (is_too_large && has_changed || frees_space) && may_start {
             tracing::info!(bytes, live_bytes = size.headers(), "compacting sled's file");
             self.request(Target::Database);
         }
@@ -118,6 +135,9 @@ impl CompactionSchedule {
 
     /// Handles the result of a step. `last` is the LSN of the latest log entry.
     pub(crate) fn on_step(&mut self, progress: Progress, last: Lsn, options: &DiskOptions) {
+        if self.target == Target::Database && matches!(progress, Progress::Finished | Progress::OutOfSpace) {
+            self.database.peak_headers = Some(0);
+        }
         self.state = match progress {
             Progress::Continues(bytes) => {
                 let micros = bytes * 1_000_000 / options.compact_bytes_per_second.max(1);
@@ -188,6 +208,7 @@ mod tests {
             schedule.shrink_database_if_needed(
                 bytes,
                 StoreSize { live: headers, ..Default::default() },
+                false,
                 &options,
             );
             schedule.is_copying_database()
@@ -197,6 +218,28 @@ mod tests {
         assert!(starts((500, 10), false, 1_001, 10) && !starts((500, 10), false, 1_000, 10));
         assert!(starts((500, 10), false, 500, 4) && !starts((500, 0), false, 500, 0));
         assert!(!starts((0, 0), true, 1_000, 0));
+    }
+
+    #[test]
+    fn full_disk_compacts_the_database_each_time_that_it_has_shrunk() {
+        let options = DiskOptions { compact_floor_bytes: 100, ..Default::default() };
+        let mut schedule = CompactionSchedule::default();
+        let steps =
+            [(100, false), (100, true), (100, true), (200, true), (190, true), (189, true), (189, true)];
+        let started = steps.map(|(live, is_full)| {
+            schedule.shrink_database_if_needed(
+                400,
+                StoreSize { live, ..Default::default() },
+                is_full,
+                &options,
+            );
+            let is_started = schedule.is_copying_database();
+            if is_started {
+                schedule.on_step(Progress::Finished, Lsn(1), &options);
+            }
+            is_started
+        });
+        assert_eq!(started, [false, true, false, false, false, true, false]);
     }
 
     #[test]
