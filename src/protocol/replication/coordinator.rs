@@ -173,7 +173,7 @@ impl Coordinator {
         {
             return;
         }
-        let key = operation.key();
+        let (key, arrived) = (operation.key(), env.node.now.monotonic);
         if let Err(problem) = check_arrival(key, deadline, env) {
             return env.answer(origin, operation.refusal(problem));
         }
@@ -184,6 +184,7 @@ impl Coordinator {
         }
         if let (Origin::Peer { .. }, Some(write)) = (origin, write)
             && let Err(problem) = time::check_replicas_agree(write, &mut env.node)
+                .and_then(|()| time::check_estimate(write, arrived, &env.node))
         {
             return env.answer(origin, operation.refusal(problem));
         }
@@ -213,10 +214,10 @@ impl Coordinator {
         let operation = match (dispatch(&operation, origin, env), operation) {
             (Dispatch::Refuse(answer), _) => return env.answer(origin, *answer),
             (Dispatch::Forward, operation) => {
-                boxed(Forward::start(request, origin, operation, deadline, env))
+                boxed(Forward::start(request, origin, operation, arrived..deadline, env))
             }
             (Dispatch::Coordinate, KeyRequest::Write(write)) => {
-                let attempt = Attempt { request, origin, deadline, write };
+                let attempt = Attempt { request, origin, arrived, deadline, write };
                 match (&attempt.write.mutation, attempt.write.mutation.guard()) {
                     (&Mutation::Increment { by }, _) => boxed(Increment::start(attempt, by, env)),
                     (Mutation::Map(_), _) => boxed(MapPut::start(attempt, env)),
@@ -230,10 +231,9 @@ impl Coordinator {
                     }
                 }
             }
-            (Dispatch::Coordinate, KeyRequest::Read(read)) => boxed(Get::start(
-                Query { request, origin, arrived: env.node.now.monotonic, deadline, read },
-                env,
-            )),
+            (Dispatch::Coordinate, KeyRequest::Read(read)) => {
+                boxed(Get::start(Query { request, origin, arrived, deadline, read }, env))
+            }
             (Dispatch::Coordinate, KeyRequest::Explain { key }) => {
                 boxed(Explain::start(request, origin, key, deadline, env))
             }

@@ -22,7 +22,7 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::request::Attempt;
 use super::retries::pins;
 use super::round::{Round, Timeout};
-use super::time::Dispute;
+use super::time::{Dispute, check_estimate};
 use crate::disk_tracker::DiskPurpose;
 use crate::hints::fallback::{FallbackNodes, HintedWrite};
 use crate::hints::holders::HintHolders;
@@ -81,6 +81,11 @@ impl Replicate {
     ) -> Progress {
         match event {
             Event::Logged => return self.on_stored(env.node.id, attempt, env),
+            Event::Stored { from, .. }
+                if let Err(problem) = check_estimate(&attempt.write, attempt.arrived, &env.node) =>
+            {
+                return self.do_without(from, problem, attempt, env);
+            }
             Event::Stored { from, time, .. }
                 if attempt.write.expires().is_some()
                     && let Some(dispute) = Dispute::of_reply(from, time, self.began, &env.node) =>

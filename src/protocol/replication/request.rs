@@ -66,6 +66,7 @@ impl From<KeyRequest> for Request {
 pub(crate) struct Attempt {
     pub(super) request: RequestId,
     pub(super) origin: Origin,
+    pub(super) arrived: Moment,
     pub(super) deadline: Moment,
     pub(super) write: Write,
 }

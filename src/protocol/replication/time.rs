@@ -30,6 +30,28 @@ pub(super) fn check_write(write: &Write, node: &mut LocalNode<'_>) -> Result<(),
     check_start(write.operation, write.attempt, node)
 }
 
+/// The client's current estimate of node time, according to a write that has been on this node since `arrived`.
+pub(super) fn estimate(write: &Write, arrived: Moment, node: &LocalNode<'_>) -> Option<WallTime> {
+    write.sent.map(|sent| sent.plus(node.now.monotonic.since(arrived)))
+}
+
+/// Refuses to commit a TTL that a lagging estimate has shortened. The client's node may have shared that lag, and then
+/// forwarded the write or learned the time. The client and its node may each be off by [`CLOCK_SKEW_MAX`].
+pub(super) fn check_estimate(write: &Write, arrived: Moment, node: &LocalNode<'_>) -> Result<(), Problem> {
+    planted!(ReplicaTimesIgnored => return Ok(()));
+    let Some(estimate) = write.expires().and_then(|_| estimate(write, arrived, node)) else { return Ok(()) };
+    let time = node.time();
+    if !time.is_known() || time.now <= estimate.plus(2 * CLOCK_SKEW_MAX) {
+        return Ok(());
+    }
+    let message = format!(
+        "the write's timestamp is {} ms behind the time on {}, so its TTL could end early; try again",
+        time.now.offset_from(estimate),
+        node.peers.name(node.id)
+    );
+    Err(Problem::new(Code::NotReady, message))
+}
+
 /// Refuses to write a TTL if the quorum would need a replica whose node time is known to contradict this node's.
 pub(super) fn check_replicas_agree(write: &Write, node: &mut LocalNode<'_>) -> Result<(), Problem> {
     if write.expires().is_none() || (write.w == Level::One && !write.mutation.is_conditional()) {

@@ -98,7 +98,7 @@ impl ConditionalPut {
             env.answer(attempt.origin, Answer::Written(uncommitted(outcome, problem)));
             return None;
         }
-        let Attempt { request, origin, deadline, write } = attempt;
+        let Attempt { request, origin, arrived, deadline, write } = attempt;
         // A fetch changes nothing, so its earlier attempts do not matter.
         let is_retry = write.attempt > 1 && guard != FETCH;
         let change = ConditionalWrite {
@@ -118,7 +118,7 @@ impl ConditionalPut {
             state,
             rereads: Rereads::new(now, deadline),
             repairs: 0,
-            arrived: now,
+            arrived,
             asked: now,
             left: None,
         };
@@ -207,7 +207,13 @@ impl ConditionalPut {
             return None;
         }
         let write = KeyRequest::Write(self.write.clone());
-        Some(Progress::replaced_by(Forward::start(self.request, self.origin, write, self.deadline, env)))
+        Some(Progress::replaced_by(Forward::start(
+            self.request,
+            self.origin,
+            write,
+            self.arrived..self.deadline,
+            env,
+        )))
     }
 
     fn read(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -485,6 +491,9 @@ impl ConditionalPut {
 
 impl Operation for ConditionalPut {
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        if let Err(problem) = time::check_estimate(&self.write, self.arrived, &env.node) {
+            return self.give_up(problem, env);
+        }
         let is_late = env.node.now.monotonic >= self.deadline;
         match (&mut self.state, event) {
             (_, Event::RingChanged { fresh }) => self.on_ring_change(fresh, env),

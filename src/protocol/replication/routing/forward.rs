@@ -1,5 +1,6 @@
 //! Forwards an operation to one of its key's replicas.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
@@ -14,6 +15,7 @@ use crate::replication::operation::{Event, Operation, Progress};
 use crate::replication::quorum::Quorum;
 use crate::replication::request::KeyRequest;
 use crate::replication::state::increments::Memory;
+use crate::replication::time;
 use crate::replication::wait::Wait;
 
 /// An operation that another node coordinates on behalf of this node's client.
@@ -30,6 +32,7 @@ pub(crate) struct Forward {
     request: RequestId,
     origin: Origin,
     operation: KeyRequest,
+    arrived: Moment,
     deadline: Moment,
     /// The replicas asked so far, most recent last.
     asked: Vec<Asked>,
@@ -63,7 +66,7 @@ impl Forward {
         request: RequestId,
         origin: Origin,
         operation: KeyRequest,
-        deadline: Moment,
+        Range { start: arrived, end: deadline }: Range<Moment>,
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Forward> {
         if let Some(write) = operation.increment() {
@@ -75,6 +78,7 @@ impl Forward {
             request,
             origin,
             operation,
+            arrived,
             deadline,
             asked: Vec::new(),
             sends: 0,
@@ -160,6 +164,7 @@ impl Forward {
         };
         if let KeyRequest::Write(write) = &mut ask {
             write.attempt = write.attempt.saturating_add(earlier_attempts);
+            write.sent = time::estimate(write, self.arrived, &env.node);
             is_unpinned |= write.is_unpinned();
         }
         let now = env.node.now.monotonic;
