@@ -207,7 +207,7 @@ impl Lab {
                 _ => return Err(self.failed(index, "was stopped during startup")),
             }
             let name = self.nodes[index].name.clone();
-            if self.status_of(&name).is_ok() {
+            if self.nodes[index].may_be_listening() && self.status_of(&name).is_ok() {
                 self.nodes[index].clear_lost_marker();
                 return Ok(());
             }

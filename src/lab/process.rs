@@ -1,7 +1,8 @@
 //! A lab node's process, which can be stopped, killed, paused and restarted.
 
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -104,6 +105,17 @@ impl NodeProcess {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.quic_port.address()
+    }
+
+    /// False if the node's port is known to be closed. A handshake that starts then would back off for seconds.
+    pub fn may_be_listening(&self) -> bool {
+        let probe = || {
+            let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+            socket.connect(self.address())?;
+            socket.send(&[0])?;
+            socket.take_error()
+        };
+        !matches!(probe(), Ok(Some(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }
 
     /// The path of the node's log file.
