@@ -124,7 +124,7 @@ impl AntiEntropy {
         self.initiator.take_if(|initiator| changed.contains(&initiator.peer()));
         self.responder.take_if(|responder| changed.contains(&responder.initiator_node()));
         self.range_comparisons.retain(|_, comparison| !changed.contains(&comparison.initiator_node));
-        changed.iter().for_each(|peer| self.rebuild_senders.drop_queue(*peer));
+        changed.iter().for_each(|peer| self.rebuild_senders.drop_pulls(*peer));
         self.rebuild.on_ring_change(now, self.own, view, self.schedule.shared_with_peers());
         self.next_reachability_check = self.next_reachability_check.min(now);
     }
@@ -527,7 +527,8 @@ impl AntiEntropy {
 
     fn on_page(&mut self, now: Moment, token: Token, page: Option<Page>, out: &mut Vec<Effect>) {
         if self.rebuild_senders.awaits(token) {
-            self.rebuild_senders.on_page(token, page, &mut self.resources.env(now, out));
+            let env = &mut self.resources.env(now, out);
+            self.rebuild_senders.on_page(token, page, |slot| self.rebuild.slot_status(slot), env);
         } else if self.rebuild.awaits(token) {
             self.with_rebuild(now, out, |rebuild, _, salt, env| rebuild.on_page(token, page, salt, env));
         } else if let Some(responder) = self.responder.as_mut().filter(|responder| responder.awaits(token)) {

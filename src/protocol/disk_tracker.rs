@@ -106,9 +106,9 @@ pub enum DiskPurpose {
     /// the hint also syncs the epoch.
     HintEpoch,
     /// Scans the slots that this node does not own, to find hints stored before a restart.
-    HintScan,
+    HintScan(u64),
     /// Reads a hint in order to replay it.
-    ReadHint(Bytes),
+    ReadHint,
     /// Removes a hint that all replicas have acknowledged.
     RemoveHint(Bytes),
 }

@@ -320,9 +320,10 @@ impl Driver {
         match disk.poll(&mut state.replies) {
             Ok(()) => {
                 let (now, space, loaded) = (self.clock.now(), disk.space(), disk.take_loaded());
+                let bulk_through = disk.bulk_loaded_through();
                 state.explain_overdue_requests(now.monotonic);
                 handle_disk_replies(state, now);
-                for input in state.waiting.release(&loaded, now.monotonic) {
+                for input in state.waiting.release(&loaded, bulk_through, now.monotonic) {
                     self.admit(state, input, false, now);
                 }
                 // The size of the data changes with every write, so it is passed on only in steps of 1 MiB.

@@ -4,6 +4,8 @@
 //! heartbeats. Instead the request waits here, before the node has seen it. To the protocol that is the same as
 //! a delay in the network.
 
+mod bulk;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
 use starling_store::{Disk, Wanted};
 
+use self::bulk::BulkInputs;
 use crate::activity::ClientRequestId;
 
 /// An input is shed if it would exceed this total size.
@@ -33,6 +36,7 @@ pub(super) struct WaitingInputs {
     /// The inputs for each load in progress, in order of arrival.
     by_load: BTreeMap<(Bytes, Wanted), Vec<Waiting>>,
     bytes: usize,
+    bulk: BulkInputs,
     shed: Vec<Input>,
     swept_at: Moment,
     /// Set once the node is stopping.
@@ -48,8 +52,11 @@ struct Waiting {
 impl WaitingInputs {
     /// Returns the input unless it has to wait for a load.
     pub(super) fn admit(&mut self, input: Input, disk: &mut Disk, now: Moment) -> Option<Input> {
-        let Some((key, wanted)) = needed_record(&input).filter(|_| !self.is_closed) else {
+        if self.is_closed {
             return Some(input);
+        }
+        let Some((key, wanted)) = needed_record(&input) else {
+            return self.bulk.admit(input, disk, now, &mut self.shed);
         };
         let is_loading = !self.by_load.is_empty() && self.by_load.contains_key(&(key.clone(), wanted));
         if !is_loading && !disk.needs_load(key, wanted) {
@@ -69,17 +76,21 @@ impl WaitingInputs {
         None
     }
 
-    /// Returns the inputs that waited for these loads.
-    pub(super) fn release(&mut self, loads: &[(Bytes, Wanted)], now: Moment) -> Vec<Input> {
-        let mut inputs = Vec::with_capacity(loads.len());
-        for Waiting { mut input, since, bytes } in
-            loads.iter().filter_map(|load| self.by_load.remove(load)).flatten()
-        {
-            self.bytes -= bytes;
+    /// Returns the inputs that waited for these loads, or for bulk loads up to the number `bulk_through`.
+    pub(super) fn release(
+        &mut self,
+        loads: &[(Bytes, Wanted)],
+        bulk_through: u64,
+        now: Moment,
+    ) -> Vec<Input> {
+        let single = loads.iter().filter_map(|load| self.by_load.remove(load)).flatten();
+        let released =
+            single.inspect(|waiting| self.bytes -= waiting.bytes).chain(self.bulk.release(bulk_through));
+        let resume = |Waiting { mut input, since, .. }| {
             input.account_for_wait(now.since(since));
-            inputs.push(input);
-        }
-        inputs
+            input
+        };
+        released.map(resume).collect()
     }
 
     /// Returns the inputs that found no room or have waited too long. The node must not see them.
@@ -100,7 +111,7 @@ impl WaitingInputs {
 
     /// The client requests that are waiting.
     pub(super) fn requests(&self) -> impl Iterator<Item = ClientRequestId> {
-        self.by_load.values().flatten().filter_map(|waiting| match waiting.input {
+        self.by_load.values().flatten().chain(self.bulk.iter()).filter_map(|waiting| match waiting.input {
             Input::Client { session, id, .. } => Some((session, id)),
             _ => None,
         })
@@ -109,7 +120,7 @@ impl WaitingInputs {
     /// Releases all inputs and holds no more, so that a stopping node can refuse each of them.
     pub(super) fn close(&mut self, now: Moment) -> Vec<Input> {
         self.is_closed = true;
-        self.release(&Vec::from_iter(self.by_load.keys().cloned()), now)
+        self.release(&Vec::from_iter(self.by_load.keys().cloned()), u64::MAX, now)
     }
 }
 
@@ -175,7 +186,7 @@ mod tests {
         during_load(|mut waiting, disk| {
             (0..=16_384).for_each(|id| assert_eq!(waiting.admit(read(id, 1_000), disk, START), None));
             assert_eq!(waiting.take_shed(START), [read(16_384, 1_000)]);
-            assert!(waiting.release(&[LOAD], START).into_iter().eq((0..16_384).map(|id| read(id, 1_000))));
+            assert!(waiting.release(&[LOAD], 0, START).into_iter().eq((0..16_384).map(|id| read(id, 1_000))));
             assert_eq!(waiting.bytes, 0);
         });
     }

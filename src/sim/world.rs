@@ -231,6 +231,7 @@ impl World {
             Event::Deliver { to: host, boot, .. }
             | Event::Wake { host, boot }
             | Event::DiskExecute { host, boot }
+            | Event::DiskLoaded { host, boot, .. }
             | Event::DiskSynced { host, boot }
             | Event::PowerLoss { host, boot, .. }
             | Event::StopTimeout { host, boot, .. }
@@ -251,6 +252,9 @@ impl World {
                 }
             }
             Event::DiskExecute { host, .. } => self.execute_disk_requests(host),
+            Event::DiskLoaded { host, ticket, request, .. } => {
+                disk_io::enqueue(cluster, host, ticket, *request)
+            }
             Event::DiskSynced { host, .. } => self.sync_disk(host),
             Event::Scrub { host } => {
                 let replies = disk_faults::scrub(cluster, host);

@@ -25,7 +25,7 @@
 //! | `directory` | the data directory: its lock, format, stores and free space |
 //! | `log` | the write-ahead log |
 //! | `records` | the store: each record's header in sled, its values in the value log, and the key index |
-//! | `loader` | reads the key index, and records ahead of the requests that need them, on a pool of threads |
+//! | `loader` | reads the store ahead of the requests that need it, on a pool of threads |
 //! | `sled` | everything that depends on sled, including a reader for its files |
 //! | `store_thread` | flushes, checkpoints, scrub and compaction |
 
@@ -149,7 +149,17 @@ impl Disk {
         replies: &mut Vec<DiskReply>,
     ) -> Result<(), Poisoned> {
         self.check_poison()?;
-        let Some(request) = self.defer_scan(ticket, request) else { return Ok(()) };
+        self.defer_scan(ticket, request, replies)
+            .map_or(Ok(()), |request| self.execute(ticket, request, replies))
+    }
+
+    fn execute(
+        &mut self,
+        ticket: Ticket,
+        request: DiskRequest,
+        replies: &mut Vec<DiskReply>,
+    ) -> Result<(), Poisoned> {
+        self.check_poison()?;
         if self.space.is_due() {
             self.check_space();
             self.check_stall()?;
@@ -164,7 +174,6 @@ impl Disk {
             self.suspect_slots.report_new(replies);
             return Ok(());
         }
-        let Some(request) = self.defer_listing(ticket, request, replies) else { return Ok(()) };
         if let DiskRequest::DropCorrupt { slot } = request {
             self.pending_drops.push_back((ticket, slot));
             return self.run_pending_drops(replies);
@@ -217,7 +226,7 @@ impl Disk {
             && let Some((ticket, slot)) = self.pending_drops.pop_front()
         {
             self.suspect_slots.corrupt_dropped(slot);
-            self.invalidate_loads();
+            self.invalidate_loads(|_, of_key, _| of_key == slot);
             let request = DiskRequest::DropCorrupt { slot };
             self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
         }
@@ -233,14 +242,13 @@ impl Disk {
 
     /// Ends a batch of requests, and gives pending jobs to the idle threads.
     pub fn dispatch_jobs(&mut self) {
-        self.engine.store_mut().loaded.clear();
+        self.engine.store_mut().loaded.batch.clear();
         if let Some(group) = self.engine.take_group() {
             self.checkpoints.logged_bytes += group.len() as u64;
             self.writer_busy_since = Some(Instant::now());
             self.writer.send(WriterJob::Write(group));
         }
-        self.dispatch_listings();
-        self.loader.dispatch(self.engine.store());
+        self.loader.dispatch(&self.engine);
         if self.store_busy_since.is_none() {
             let now = Instant::now();
             match self.next_store_job() {
@@ -441,11 +449,7 @@ impl Disk {
                 self.store_size = size;
                 self.on_store_job_done(result);
             }
-            Event::Loaded(report) => self.on_load_report(report, replies),
-            Event::Listed { thread, ticket, lsn, page } => {
-                self.on_listed(thread);
-                replies.push(DiskReply::KeysListed { ticket, lsn, page: Some(page) });
-            }
+            Event::Loaded { thread, outcome } => self.on_loaded(thread, outcome, replies),
             Event::Idle => self.store_sleeps_until = None,
             Event::Failed(reason) => {
                 self.poison(reason);
@@ -471,7 +475,8 @@ impl Disk {
             }
             JobResult::Verified(comparison) => self.on_verified(&comparison),
             JobResult::Compacted(progress, store) => {
-                *self.engine.store_mut() = store;
+                let loaded = std::mem::take(&mut self.engine.store_mut().loaded);
+                *self.engine.store_mut() = SledStore { loaded, ..*store };
                 self.compaction.on_step(progress, self.engine.last(), &self.options);
                 if progress == Progress::Finished {
                     if self.compaction.target == Target::Database {
@@ -493,6 +498,7 @@ impl Disk {
             }
         }
         let was_verified = self.scrub.is_verified();
+        self.engine.mark_verified(comparison.slots());
         self.scrub.on_compared(comparison.last, comparison.bytes, Instant::now());
         if self.scrub.is_verified() && !was_verified {
             tracing::info!(

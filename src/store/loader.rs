@@ -1,17 +1,16 @@
-//! Loads records from the store on a pool of threads, so that the node need not wait for the disk.
+//! Reads the store on a pool of threads, so that the node need not wait for the disk.
 //!
 //! ```text
-//! start_load(key) ──▶ queue ──▶ starling-load threads ──▶ take_loaded() ──▶ submit(request for the key)
+//! start_load(key)        ──▶                                    ──▶ take_loaded()         ──▶ submit(request)
+//! start_bulk_load(keys)  ──▶ queues ──▶ starling-load threads   ──▶ bulk_loaded_through() ──▶ submit(requests)
+//! submit(may_wait)       ──▶                                    ──▶ the request is executed
 //! ```
-//!
-//! A thread is only worth its cost if the read has to wait: handing a load over takes CPU time, and breaks up the
-//! node's batches. Records that are in sled's cache or the page cache are therefore read inline.
 //!
 //! Loading is only an optimisation: [`Disk::submit`] reads whatever has not been loaded. The engine asks the
 //! store only for keys that are not in memory, so a write after the load is harmless until it is flushed.
-//! Loads therefore become invalid whenever a flush begins.
+//! When a flush begins, the loads of its keys therefore become *stale*.
 
-mod listings;
+mod requests;
 mod scans;
 
 use std::collections::VecDeque;
@@ -19,16 +18,17 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
-use starling_core::time::WallTime;
-use starling_core::wire::keys::KeyRange;
-use starling_protocol::storage::engine::KeyScan;
-use starling_protocol::storage::op::{DiskReply, Ticket};
+use starling_core::wire::keys::KeyPage;
+use starling_protocol::storage::engine::Engine;
+use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
+use starling_protocol::storage::store::StoreError;
 
-use self::scans::Scan;
 use crate::Disk;
-use crate::records::SledStore;
-use crate::records::loading::{Loaded, Wanted};
+use crate::records::headers::SlotVersion;
+use crate::records::loading::{Loaded, LoadedSlot, Wanted};
+use crate::records::{SledStore, value_log_failed};
 use crate::worker::{Event, Reporter, Worker};
 
 /// The maximum number of load threads. One is started only when all others are busy.
@@ -38,133 +38,181 @@ const THREADS_MAX: usize = 32;
 /// time.
 const JOB_KEYS_MAX: usize = 8;
 
-/// One batch of requests reads at most this many records inline, which limits its time and memory.
-const BATCH_RECORDS_MAX: usize = 512;
-
-/// After this many consecutive cache hits, requests are no longer checked, which saves a lookup for each. The next
-/// miss is then read by [`Disk::submit`], and the checks resume.
-const CHECKS_AFTER_MISS: u32 = 100_000;
+/// A job reads no more records once they add up to this size.
+const JOB_BYTES_MAX: u64 = 1 << 20;
 
 struct Load {
     key: Bytes,
-    /// The loader's generation when the key was found missing from memory.
-    generation: u64,
+    is_stale: bool,
 }
 
-enum Job {
-    Load(LoadJob),
-    List(Ticket, KeyScan),
+impl Load {
+    /// The key must not be in the memtable.
+    fn of(key: &Bytes) -> Load {
+        Load { key: key.clone(), is_stale: false }
+    }
 }
 
-/// A job has loads of one kind, so that a hash does not wait for other keys' values.
-struct LoadJob {
+/// The work of one thread. Its loads are all of one kind, so that a hash does not wait for other keys' values.
+struct Job {
+    waiter: Waiter,
     wanted: Wanted,
     loads: Vec<Load>,
-    /// The request that waits for this job, if the loads are not for separate requests.
-    scan: Option<Scan>,
 }
 
-pub(super) struct LoadReport {
-    thread: usize,
-    job: LoadJob,
+#[expect(clippy::large_enum_variant, reason = "jobs are few")]
+enum Waiter {
+    /// Separate requests, one for each load.
+    Requests,
+    /// The bulk load with this number.
+    Bulk(u64),
+    /// A request that [may wait](DiskRequest::may_wait).
+    Scan(Ticket, DiskRequest),
+}
+
+/// The queues of jobs other than the loads of separate requests. These jobs would starve behind a steady stream of
+/// requests, so they go first, but each queue gets only some of the threads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Queue {
+    /// Scans of the key index, which may wait for a lock that the index holds across several syncs.
+    Index,
+    Background,
+}
+
+impl Queue {
+    const THREADS_MAX: [(Queue, usize); 2] = [(Queue::Index, 8), (Queue::Background, 16)];
+}
+
+impl Job {
+    fn queue(&self) -> Option<Queue> {
+        match self.waiter {
+            Waiter::Requests => None,
+            Waiter::Scan(_, DiskRequest::ListKeys { .. }) => Some(Queue::Index),
+            Waiter::Bulk(_) | Waiter::Scan(..) => Some(Queue::Background),
+        }
+    }
+
+    /// What the job's thread must do.
+    fn task(&self, engine: &Engine<SledStore>) -> Task {
+        let (store, wanted) = (engine.store().clone(), self.wanted);
+        let bytes_max = match &self.waiter {
+            Waiter::Scan(_, DiskRequest::ListKeys { range, keys_max, now }) => {
+                let scan = engine.scan_keys(range.clone(), *keys_max, *now);
+                return Box::new(move || scan.finish(&store).map(Outcome::Keys));
+            }
+            &Waiter::Scan(_, DiskRequest::List { slot, .. }) => {
+                return Box::new(move || store.load_slot(slot).map(Outcome::Slot));
+            }
+            Waiter::Scan(_, DiskRequest::ListDue(query)) => {
+                let query = query.clone();
+                return Box::new(move || store.load_due(&query).map(Outcome::Slot));
+            }
+            Waiter::Scan(_, DiskRequest::ReadMany { bytes_max, .. }) => JOB_BYTES_MAX.min(*bytes_max),
+            _ => JOB_BYTES_MAX,
+        };
+        let keys = Vec::from_iter(self.loads.iter().map(|load| load.key.clone()));
+        Box::new(move || store.load(&keys, wanted, bytes_max).map(Outcome::Records).map_err(value_log_failed))
+    }
+}
+
+type Task = Box<dyn FnOnce() -> Result<Outcome, StoreError> + Send>;
+
+pub(super) enum Outcome {
     /// One result per load, for a prefix of the job.
-    results: Vec<Option<Loaded>>,
+    Records(Vec<Option<Loaded>>),
+    Slot((LoadedSlot, SlotVersion)),
+    Keys((Lsn, KeyPage)),
 }
 
 struct LoadThread {
-    worker: Worker<(SledStore, Job)>,
-    busy_since: Option<Instant>,
+    worker: Worker<Task>,
+    /// The current job, and when it started.
+    job: Option<(Job, Instant)>,
 }
 
 pub(super) struct Loader {
     threads: Vec<LoadThread>,
     reporter: Reporter,
-    /// Indexed by [`Wanted`].
-    queues: [VecDeque<Load>; 2],
-    scans: VecDeque<LoadJob>,
-    /// The `ListKeys` requests that wait for a thread.
-    listings: VecDeque<(Ticket, KeyRange, usize, Option<WallTime>)>,
-    running_listings: usize,
+    /// The loads of separate requests, indexed by [`Wanted`].
+    loads: [VecDeque<Load>; 2],
+    /// Indexed by [`Queue`].
+    queues: [VecDeque<Job>; 2],
     finished: Vec<(Load, Wanted, Option<Loaded>)>,
-    /// Incremented whenever the loads so far become invalid.
-    generation: u64,
-    checks_left: u32,
+    /// The number of the latest bulk load.
+    last_bulk: u64,
+    /// The number of consecutive requests that were found in memory.
+    hits: u32,
 }
 
 impl Loader {
     pub(super) fn new(reporter: Reporter) -> Loader {
-        let (threads, queues, scans, listings, running_listings, finished, generation) = Default::default();
-        Loader {
-            threads,
-            reporter,
-            queues,
-            scans,
-            listings,
-            running_listings,
-            finished,
-            generation,
-            checks_left: CHECKS_AFTER_MISS,
-        }
+        let (threads, loads, queues, finished, last_bulk, hits) = Default::default();
+        Loader { threads, reporter, loads, queues, finished, last_bulk, hits }
     }
 
-    /// Gives the queued loads to idle threads.
-    pub(super) fn dispatch(&mut self, store: &SledStore) {
-        // Scans are few, and would starve behind a steady stream of requests.
-        while !self.scans.is_empty()
-            && let Some(thread) = self.idle_thread()
-            && let Some(job) = self.scans.pop_front()
-        {
-            self.start_job(thread, store, Job::Load(job));
+    /// Gives the queued work to idle threads.
+    pub(super) fn dispatch(&mut self, engine: &Engine<SledStore>) {
+        for (queue, threads_max) in Queue::THREADS_MAX {
+            while !self.queues[queue as usize].is_empty()
+                && self.running().filter(|job| job.queue() == Some(queue)).count() < threads_max
+                && let Some(thread) = self.idle_thread()
+                && let Some(job) = self.queues[queue as usize].pop_front()
+            {
+                self.start_job(thread, job, engine);
+            }
         }
         for wanted in [Wanted::Hash, Wanted::Record] {
-            while !self.queues[wanted as usize].is_empty()
+            while !self.loads[wanted as usize].is_empty()
                 && let Some(thread) = self.idle_thread()
             {
-                let queue = &mut self.queues[wanted as usize];
+                let queue = &mut self.loads[wanted as usize];
                 let loads = queue.drain(..queue.len().min(JOB_KEYS_MAX)).collect();
-                self.start_job(thread, store, Job::Load(LoadJob { wanted, loads, scan: None }));
-            }
-            let queue = &mut self.queues[wanted as usize];
-            if self.threads.is_empty() && !queue.is_empty() {
-                // No thread can be started, so the requests must read their keys themselves.
-                self.finished.extend(queue.drain(..).map(|load| (load, wanted, None)));
-                (self.reporter.wake)();
+                self.start_job(thread, Job { waiter: Waiter::Requests, wanted, loads }, engine);
             }
         }
     }
 
-    /// Whether a thread exists or can be started.
+    fn running(&self) -> impl Iterator<Item = &Job> {
+        self.threads.iter().filter_map(|thread| Some(&thread.job.as_ref()?.0))
+    }
+
+    /// Whether a thread exists or can be started. If not, requests must read the store themselves.
     fn has_threads(&mut self) -> bool {
         !self.threads.is_empty() || self.idle_thread().is_some()
     }
 
     fn idle_thread(&mut self) -> Option<usize> {
-        let thread = self.threads.iter().take_while(|thread| thread.busy_since.is_some()).count();
+        let thread = self.threads.iter().take_while(|thread| thread.job.is_some()).count();
         if thread == self.threads.len() && thread < THREADS_MAX {
-            let run = move |jobs: &Receiver<_>, reporter: &Reporter| run_jobs(thread, jobs, reporter);
+            let run = move |tasks: &Receiver<Task>, reporter: &Reporter| {
+                for task in tasks {
+                    reporter.report(Event::Loaded { thread, outcome: task().map_err(|error| error.0)? });
+                }
+                Ok(())
+            };
             let worker = Worker::spawn("starling-load", self.reporter.clone(), run).ok()?;
-            self.threads.push(LoadThread { worker, busy_since: None });
+            self.threads.push(LoadThread { worker, job: None });
         }
         (thread < self.threads.len()).then_some(thread)
     }
 
-    fn start_job(&mut self, thread: usize, store: &SledStore, job: Job) {
-        self.threads[thread].busy_since = Some(Instant::now());
-        self.threads[thread].worker.send((store.new_handle(), job));
+    fn start_job(&mut self, thread: usize, job: Job, engine: &Engine<SledStore>) {
+        self.threads[thread].worker.send(job.task(engine));
+        self.threads[thread].job = Some((job, Instant::now()));
     }
 
-    /// Drops the loads that have not started.
+    /// Drops the work that has not started.
     pub(super) fn clear_queues(&mut self) {
-        (self.queues, self.scans, self.listings) = Default::default();
+        (self.loads, self.queues) = Default::default();
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.threads.iter().any(|thread| thread.busy_since.is_some())
+        self.running().next().is_some()
     }
 
     /// See [`Worker::is_hung`].
     pub(super) fn is_hung(&self, limit: Duration) -> bool {
-        self.threads.iter().any(|thread| thread.worker.is_hung(thread.busy_since, limit))
+        self.threads.iter().any(|thread| thread.worker.is_hung(thread.job.as_ref().map(|job| job.1), limit))
     }
 
     /// See [`Worker::abandon`].
@@ -173,118 +221,37 @@ impl Loader {
     }
 }
 
-fn run_jobs(thread: usize, jobs: &Receiver<(SledStore, Job)>, reporter: &Reporter) -> Result<(), String> {
-    for (store, job) in jobs {
-        reporter.report(match job {
-            Job::Load(job) => {
-                let results = store.load(job.loads.iter().map(|load| &load.key), job.wanted);
-                Event::Loaded(LoadReport {
-                    thread,
-                    job,
-                    results: results.map_err(|error| error.to_string())?,
-                })
-            }
-            Job::List(ticket, scan) => {
-                let (lsn, page) = scan.finish(&store).map_err(|error| error.0)?;
-                Event::Listed { thread, ticket, lsn, page }
-            }
-        });
-    }
-    Ok(())
-}
-
 impl Disk {
-    /// Whether a request for this key should wait for a load, because it would have to read from the disk. If not,
-    /// submit it before the next [`dispatch_jobs`](Disk::dispatch_jobs).
-    pub fn needs_load(&mut self, key: &Bytes, wanted: Wanted) -> bool {
-        let Some(slot) = self.slot_if_missed(key) else { return false };
-        let store = self.engine.store();
-        if matches!(store.loaded.get(key), Some(Loaded::Record(_))) {
-            return false;
+    pub(crate) fn on_loaded(&mut self, thread: usize, outcome: Outcome, replies: &mut Vec<DiskReply>) {
+        let Some((mut job, _)) = self.loader.threads[thread].job.take() else { return };
+        let Outcome::Records(results) = outcome else { return self.finish_listing(job, outcome, replies) };
+        let (wanted, unread) = (job.wanted, job.loads.split_off(results.len()));
+        let finished = job.loads.into_iter().zip(results);
+        if let Waiter::Requests = job.waiter {
+            unread.into_iter().rev().for_each(|load| self.loader.loads[wanted as usize].push_front(load));
+            return self.loader.finished.extend(finished.map(|(load, result)| (load, wanted, result)));
         }
-        let read = || store.load_if_cached(slot, key, wanted);
-        let cached = if store.loaded.len() >= BATCH_RECORDS_MAX || !self.is_verified() {
-            None
-        } else if self.are_headers_cached() {
-            read()
-        } else {
-            store.recent_reads.were_fast().then(|| store.recent_reads.observe(read)).flatten()
-        };
-        let Some(loaded) = cached else { return true };
-        self.engine.store_mut().keep_loaded(key.clone(), loaded);
-        false
-    }
-
-    /// The size of a key's record, if it is in memory or loaded. Returns zero without a lookup until some record has
-    /// exceeded `small_bytes_max`.
-    #[must_use]
-    pub fn large_record_bytes(&self, key: &Bytes, small_bytes_max: usize) -> usize {
-        match self.engine.store().loaded.get(key) {
-            Some(Loaded::Record(value)) => value.as_bytes().len(),
-            _ if self.engine.largest_read() <= small_bytes_max => 0,
-            _ => self.engine.bytes_in_memory(Slot::of_key(key), key),
+        for (load, loaded) in finished.filter(|(load, _)| !load.is_stale) {
+            loaded.into_iter().for_each(|loaded| self.engine.store_mut().loaded.keep(&load.key, loaded));
+        }
+        if let Waiter::Scan(ticket, request) = job.waiter {
+            self.finish_read(ticket, request, unread.first().map(|load| &load.key), replies);
         }
     }
 
-    /// The key's slot, if a request for the key would read the store.
-    fn slot_if_missed(&mut self, key: &[u8]) -> Option<Slot> {
-        let Disk { loader, engine, .. } = self;
-        if engine.store().has_read.take() {
-            loader.checks_left = CHECKS_AFTER_MISS;
+    /// Discards the results, also future ones, of the loads so far of keys that may be about to change in the store.
+    pub(crate) fn invalidate_loads(&mut self, may_change: impl Fn(&Engine<SledStore>, Slot, &[u8]) -> bool) {
+        let mut loaded = std::mem::take(&mut self.engine.store_mut().loaded);
+        let is_stale = |key: &[u8]| may_change(&self.engine, Slot::of_key(key), key);
+        loaded.discard(is_stale);
+        let Loader { threads, loads, queues, finished, .. } = &mut self.loader;
+        let running = threads.iter_mut().filter_map(|thread| Some(&mut thread.job.as_mut()?.0));
+        let of_jobs = running.chain(queues.iter_mut().flatten()).flat_map(|job| &mut job.loads);
+        for load in
+            of_jobs.chain(loads.iter_mut().flatten()).chain(finished.iter_mut().map(|(load, ..)| load))
+        {
+            load.is_stale |= is_stale(&load.key);
         }
-        let checks_left = loader.checks_left.checked_sub(1)?;
-        let slot = Slot::of_key(key);
-        let is_miss = engine.sums().get(slot).count > 0 && engine.needs_store(slot, key);
-        loader.checks_left = if is_miss { CHECKS_AFTER_MISS } else { checks_left };
-        is_miss.then_some(slot)
-    }
-
-    /// The verification has read every header, so sled still has them all if they fit in its cache. It also caches dead
-    /// entries, and rounds the size of each page up.
-    fn are_headers_cached(&self) -> bool {
-        3 * self.store_size.headers() <= self.options.page_cache_bytes()
-    }
-
-    /// Queues the load of a key that [needs](Disk::needs_load) one now. [`take_loaded`](Disk::take_loaded) will
-    /// return it exactly once. Call [`dispatch_jobs`](Disk::dispatch_jobs) after a batch of calls.
-    pub fn start_load(&mut self, key: Bytes, wanted: Wanted) {
-        self.loader.queues[wanted as usize].push_back(Load { key, generation: self.loader.generation });
-    }
-
-    pub(crate) fn on_load_report(&mut self, report: LoadReport, replies: &mut Vec<DiskReply>) {
-        let LoadReport { thread, job: LoadJob { wanted, mut loads, scan }, results } = report;
-        self.loader.threads[thread].busy_since = None;
-        let unread = loads.split_off(results.len());
-        let finished = loads.into_iter().zip(results);
-        if let Some(scan) = scan {
-            finished.for_each(|(load, result)| self.keep_if_valid(&load, result));
-            self.finish_scan(scan, unread.first().map(|load| &load.key), replies);
-        } else {
-            unread.into_iter().rev().for_each(|load| self.loader.queues[wanted as usize].push_front(load));
-            self.loader.finished.extend(finished.map(|(load, result)| (load, wanted, result)));
-        }
-    }
-
-    /// Returns the keys whose loads a [`poll`](Disk::poll) has found finished. Requests for them use the loaded
-    /// records until the next [`dispatch_jobs`](Disk::dispatch_jobs).
-    pub fn take_loaded(&mut self) -> Vec<(Bytes, Wanted)> {
-        let mut keys = Vec::with_capacity(self.loader.finished.len());
-        for (load, wanted, result) in std::mem::take(&mut self.loader.finished) {
-            self.keep_if_valid(&load, result);
-            keys.push((load.key, wanted));
-        }
-        keys
-    }
-
-    fn keep_if_valid(&mut self, load: &Load, result: Option<Loaded>) {
-        if let Some(loaded) = result.filter(|_| load.generation == self.loader.generation) {
-            self.engine.store_mut().keep_loaded(load.key.clone(), loaded);
-        }
-    }
-
-    /// Discards the results of all loads so far, because the store may be about to change for their keys.
-    pub(crate) fn invalidate_loads(&mut self) {
-        self.loader.generation += 1;
-        self.engine.store_mut().loaded.clear();
+        self.engine.store_mut().loaded = loaded;
     }
 }

@@ -24,13 +24,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use starling_core::causality::{IndexState, RecordHash, RecordSummary};
+use starling_core::causality::{IndexState, RecordHash};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
-use starling_core::time::WallTime;
 use starling_core::wire::keys::KeyRange;
-use starling_protocol::storage::op::DueQuery;
+use starling_protocol::storage::op::{DuePage, DueQuery};
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 use starling_protocol::storage::sums::SlotSum;
 
@@ -38,7 +37,7 @@ use self::block::Entry;
 use self::header::Header;
 use self::headers::Headers;
 use self::key_index::KeyIndex;
-use self::loading::{Loaded, LoadedRecords, RecentReads};
+use self::loading::{Loaded, LoadedRecords, LoadedSlot, RecentReads};
 use self::usage::Usage;
 use self::value_log::ValueLog;
 use super::sled::Database;
@@ -62,15 +61,17 @@ pub(crate) const INDEX_GENERATION_KEY: &[u8] = b"\xff\xffindex";
 pub(crate) type HeaderChange<'a> = (Slot, &'a Bytes, Option<Header<'a>>);
 
 /// A handle to the store. Any thread may read, but only one may write.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct SledStore {
     pub(crate) database: Arc<Database>,
     pub(crate) headers: Arc<Headers>,
     pub(crate) values: Arc<ValueLog>,
     pub(crate) index: Arc<KeyIndex>,
     pub(crate) recent_reads: Arc<RecentReads>,
-    /// `get` and `hash` use these instead of reading. The handle's owner discards them after each batch of requests.
+    /// `get` and `hash` use these instead of reading.
     pub(crate) loaded: LoadedRecords,
+    /// `page` or `due` uses this instead of reading. It is set only while its request is executed.
+    pub(crate) loaded_slot: Option<LoadedSlot>,
     /// Set whenever `get` or `hash` has had to read.
     pub(crate) has_read: Cell<bool>,
 }
@@ -90,13 +91,8 @@ impl SledStore {
     pub(crate) fn new(database: Database, values: ValueLog, index: Arc<KeyIndex>) -> SledStore {
         let (database, values) = (Arc::new(database), Arc::new(values));
         let headers = Arc::new(Headers::new(Arc::clone(&database)));
-        let (recent_reads, loaded, has_read) = Default::default();
-        SledStore { database, headers, values, index, recent_reads, loaded, has_read }
-    }
-
-    /// Another handle to the same store, without this one's loaded records.
-    pub(crate) fn new_handle(&self) -> SledStore {
-        SledStore { loaded: LoadedRecords::new(), has_read: Cell::new(false), ..self.clone() }
+        let (recent_reads, loaded, loaded_slot, has_read) = Default::default();
+        SledStore { database, headers, values, index, recent_reads, loaded, loaded_slot, has_read }
     }
 
     /// Replaces or removes records, and updates `usage`. Leaves the applied LSN unchanged.
@@ -177,6 +173,17 @@ impl SledStore {
     }
 }
 
+impl Clone for SledStore {
+    /// Another handle to the same store, without this one's loaded records.
+    fn clone(&self) -> SledStore {
+        let (loaded, loaded_slot, has_read) = Default::default();
+        let (database, headers) = (self.database.clone(), self.headers.clone());
+        let (values, index, recent_reads) =
+            (self.values.clone(), self.index.clone(), self.recent_reads.clone());
+        SledStore { database, headers, values, index, recent_reads, loaded, loaded_slot, has_read }
+    }
+}
+
 impl Store for SledStore {
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
         match self.loaded.get(key) {
@@ -193,8 +200,8 @@ impl Store for SledStore {
 
     /// Ignores errors, which the read itself will report.
     fn prefetch(&self, slot: Slot, key: &[u8]) {
-        if !self.loaded.contains_key(key)
-            && let Ok(Some(entry)) = self.headers.get(slot, key)
+        if self.loaded.get(key).is_none()
+            && let Some(Some(entry)) = self.headers.try_get(slot, key)
         {
             self.values.prefetch(entry.header().body);
         }
@@ -240,22 +247,23 @@ impl Store for SledStore {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], RecordHash) -> bool,
     ) -> Result<(), StoreError> {
-        self.headers.scan(slot, after, |entry| Ok(visit(&entry.key, entry.header().hash)))
+        let sorted = match &self.loaded_slot {
+            Some(LoadedSlot::Sorted(sorted)) => Arc::clone(sorted),
+            _ => self.headers.sorted(slot)?.0,
+        };
+        headers::entries_after(&sorted, after).iter().all(|entry| visit(&entry.key, entry.header().hash));
+        Ok(())
     }
 
     fn sum_without(&self, slot: Slot, keys: &[&[u8]]) -> Result<SlotSum, StoreError> {
         self.headers.sum_without(slot, keys)
     }
 
-    fn due(
-        &self,
-        query: &DueQuery,
-        visit: &mut dyn FnMut(&[u8], RecordHash, RecordSummary),
-    ) -> Result<Option<WallTime>, StoreError> {
-        self.headers.due(query, |entry| {
-            let Header { hash, summary, .. } = entry.header();
-            visit(&entry.key, hash, summary);
-        })
+    fn due(&self, query: &DueQuery) -> Result<DuePage, StoreError> {
+        match &self.loaded_slot {
+            Some(LoadedSlot::Due(page)) => Ok(page.clone()),
+            _ => Ok(self.headers.due(query)?.0),
+        }
     }
 
     fn keys(

@@ -29,7 +29,7 @@ impl Disk {
         }
         let unflushed = slots.iter().flat_map(|slot| self.engine.unflushed_sizes(*slot));
         let unflushed = unflushed.map(|(key, bytes)| (key.to_vec(), bytes)).collect();
-        Sample { slots, unflushed, store: self.engine.store().new_handle() }
+        Sample { slots, unflushed, store: self.engine.store().clone() }
     }
 }
 

@@ -125,6 +125,9 @@ impl Disk {
         usage.counted_through = Slot::all().next_back().filter(|_| !must_replay);
         if !must_replay {
             opened.store.index.mark_complete();
+            engine.mark_verified(Slot::all());
+            // This finds that all slots are empty, so that no request has to.
+            opened.store.load_slot(Slot::default())?;
         }
         let idle = options.checkpoint_interval.min(QUIET_SPAN);
         let compactor = DatabaseCompactor::new(stores, opened.number, options.clone());
@@ -160,6 +163,7 @@ impl Disk {
         };
         disk.check_space();
         disk.warm_up(is_interrupted);
+        disk.engine.end_warm_up();
         disk.dispatch_jobs();
         Ok(disk)
     }

@@ -46,17 +46,24 @@ pub(super) enum JobResult {
     Checkpointed(Lsn),
     Verified(Comparison),
     /// Includes the store to use from now on, because a compaction may replace it.
-    Compacted(Progress, SledStore),
+    Compacted(Progress, Box<SledStore>),
 }
 
 /// The result of verifying a range of slots.
 #[derive(Debug)]
 pub(super) struct Comparison {
+    first: Slot,
     pub(super) last: Slot,
     /// The size of the keys and records whose values were read.
     pub(super) bytes: u64,
     /// Slots with unexpected contents, and the number of corrupt records in each.
     pub(super) differing: Vec<(Slot, u64)>,
+}
+
+impl Comparison {
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
+        (self.first.get()..=self.last.get()).flat_map(Slot::new)
+    }
 }
 
 struct StoreThread {
@@ -131,7 +138,7 @@ impl StoreThread {
                             progress
                         }
                     };
-                    JobResult::Compacted(progress, self.store.clone())
+                    JobResult::Compacted(progress, self.store.clone().into())
                 }
                 StoreJob::Sleep(duration) => {
                     timeout = duration;
@@ -188,7 +195,7 @@ impl StoreThread {
         }
         let differing =
             differing.into_iter().map(|slot| (slot, corrupt.remove(&slot).unwrap_or_default())).collect();
-        Ok(Comparison { last, bytes, differing })
+        Ok(Comparison { first, last, bytes, differing })
     }
 
     fn compact_values(&mut self, room: u64) -> Result<Progress, StoreError> {

@@ -13,11 +13,9 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use starling_core::id::Lsn;
-use starling_core::wire::keys::KeyPage;
 use starling_protocol::storage::log::Group;
-use starling_protocol::storage::op::Ticket;
 
-use super::loader::LoadReport;
+use super::loader::Outcome;
 use super::log::SegmentedLog;
 use super::records::lock;
 use super::records::usage::StoreSize;
@@ -52,9 +50,7 @@ pub(super) enum Event {
     /// The store thread has been idle for a while, so a checkpoint or maintenance may be due.
     Idle,
     /// A loader has finished a job.
-    Loaded(LoadReport),
-    /// A loader has read a page of the key index.
-    Listed { thread: usize, ticket: Ticket, lsn: Lsn, page: KeyPage },
+    Loaded { thread: usize, outcome: Outcome },
     /// A job failed, and the thread has exited.
     Failed(String),
 }

@@ -11,7 +11,7 @@ use starling_core::wire::antientropy::{AntiEntropyMessage, Item, SESSION_MESSAGE
 use crate::repair_budget::RepairBudget;
 use crate::storage::op::DiskRequest;
 
-/// Keys per page of a listing. Reading a page blocks the node for a fraction of a millisecond.
+/// Keys per page of a listing.
 const PAGE_KEYS: usize = 256;
 
 /// Records per message. The receiver merges one message per input.
@@ -130,7 +130,7 @@ impl AntiEntropyEnv<'_> {
     /// Reads as many of these keys as fit in one message, starting from the first.
     pub(super) fn read<'k>(&mut self, keys: impl IntoIterator<Item = &'k Bytes>) -> Token {
         let keys = keys.into_iter().take(RECORDS_PER_MESSAGE).cloned().collect();
-        self.ask(DiskRequest::ReadMany { keys, bytes_max: RECORD_BYTES_PER_MESSAGE, may_wait: false })
+        self.ask(DiskRequest::ReadMany { keys, bytes_max: RECORD_BYTES_PER_MESSAGE, may_wait: true })
     }
 
     /// Sends a message to another replica and charges the repair budget.

@@ -77,8 +77,9 @@ impl RebuildSenders {
         self.running.contains_key(&token)
     }
 
-    /// Drops a peer's queued pulls, because the digest under which they were accepted has changed.
-    pub(super) fn drop_queue(&mut self, peer: NodeId) {
+    /// Drops a peer's pulls, because the digest under which they were accepted has changed.
+    pub(super) fn drop_pulls(&mut self, peer: NodeId) {
+        self.running.retain(|_, sender| !sender.is_pull_by(peer));
         self.queued.remove(&peer);
         self.paused_until.remove(&peer);
     }
@@ -196,12 +197,20 @@ impl RebuildSenders {
     }
 
     /// Handles a page of the slot's keys.
-    pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut AntiEntropyEnv<'_>) {
+    pub(super) fn on_page(
+        &mut self,
+        token: Token,
+        page: Option<Page>,
+        slot_status: impl Fn(Slot) -> SlotStatus,
+        env: &mut AntiEntropyEnv<'_>,
+    ) {
         let Some(RebuildSender { to, id, work: Work::Listing { salt, slot, held } }) =
             self.running.remove(&token)
         else {
             return;
         };
+        // The listing may have waited while the slot's corrupt records were dropped.
+        let page = page.filter(|_| slot_status(slot) != SlotStatus::Closed);
         let Some(Page { entries, mut next }) = page else { return RebuildSenders::decline(to, id, env) };
         env.budget.charge_listing(env.now, entries.len() as u64 + 1);
         let lacks = |hash| !held.contains(&full_record_hash(hash, salt));

@@ -189,10 +189,10 @@ impl Round {
             let own = self.replicas.first().copied().unwrap_or(NodeId(0));
             return Step::Failed(GcCause::Declined(own, Obstacle::Untrusted));
         };
-        let pause = if page.keys.entries.is_empty() { Duration::ZERO } else { scan_interval(self.min_age) };
-        let next_due = page.next_due.filter(|_| page.keys.next.is_none());
+        let is_nothing_due = page.keys.entries.is_empty() && self.keys.is_empty();
+        let pause = if is_nothing_due { Duration::ZERO } else { scan_interval(self.min_age) };
         reader.on_page(page.keys);
-        if let Some(time) = next_due {
+        if let Some(time) = page.next_due {
             self.repeat_within(time_until_aged(time, self.min_age, self.started).max(pause));
         }
         self.read_next()

@@ -12,7 +12,7 @@ use starling_core::wire::peer::PeerMessage;
 use super::env::HintsEnv;
 use super::store::{self, Delivery, HintKey};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::storage::op::{DiskRequest, Stored};
+use crate::storage::op::{DiskReply, DiskRequest, Stored};
 
 /// The initial delay before resending a hint to replicas that have not acknowledged it. It doubles with each
 /// attempt.
@@ -105,12 +105,15 @@ fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
     hint.delivery = Delivery::Reading;
     env.repair_budget.charge(now, copies, copies * hint.bytes);
     let key = hint_key.1.clone();
-    env.node.read(DiskPurpose::ReadHint(key.clone()), &key);
+    let read = DiskRequest::ReadMany { keys: vec![key], bytes_max: u64::MAX, may_wait: true };
+    env.node.ask_disk(DiskPurpose::ReadHint, read);
     true
 }
 
 /// Sends a hint that was read from disk to every reachable replica that has not acknowledged it.
-pub fn on_read(key: Bytes, stored: Stored, env: &mut HintsEnv<'_>) {
+pub fn on_read(reply: DiskReply, env: &mut HintsEnv<'_>) {
+    let DiskReply::ReadMany { mut found, .. } = reply else { return };
+    let Some((key, stored)) = found.pop() else { return };
     let hint_key = (Slot::of_key(&key), key);
     let now = env.node.now.monotonic;
     let record = match stored {

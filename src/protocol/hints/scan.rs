@@ -1,7 +1,7 @@
 //! Scans the local store for records of slots that this node does not own: hints from before a restart, and
 //! leftovers from a ring change.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,8 +53,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub struct HintScan {
     /// The remaining steps, in order.
     steps: VecDeque<Step>,
-    /// The steps submitted to the disk, which replies in this order.
-    asked: VecDeque<Step>,
+    /// The steps submitted to the disk, by number.
+    asked: BTreeMap<u64, Step>,
     next_step_at: Moment,
 }
 
@@ -94,7 +94,7 @@ impl HintScan {
     /// An estimate of the slots left to scan, including those that will turn out to be empty.
     pub(super) fn slots_left(&self) -> usize {
         let slots = |step: &Step| if let Step::Sum(_) = step { usize::from(SLOTS_PER_REQUEST) } else { 1 };
-        self.steps.iter().chain(&self.asked).map(slots).sum()
+        self.steps.iter().chain(self.asked.values()).map(slots).sum()
     }
 
     /// When to call [`tick`].
@@ -125,18 +125,19 @@ pub fn tick(env: &mut HintsEnv<'_>) {
             }
             Step::List(slot, after) => DiskRequest::List { slot, after, keys_max: KEYS_PER_REQUEST },
             Step::Read(_, keys) => {
-                DiskRequest::ReadMany { keys, bytes_max: BYTES_PER_REQUEST, may_wait: false }
+                DiskRequest::ReadMany { keys, bytes_max: BYTES_PER_REQUEST, may_wait: true }
             }
         };
-        env.store.scan.asked.push_back(step);
-        env.node.ask_disk(DiskPurpose::HintScan, request);
+        let number = env.store.next_request().0;
+        env.store.scan.asked.insert(number, step);
+        env.node.ask_disk(DiskPurpose::HintScan(number), request);
     }
 }
 
-/// Handles the disk's reply to the oldest outstanding step.
-pub fn on_reply(reply: DiskReply, env: &mut HintsEnv<'_>) {
+/// Handles the disk's reply to a step.
+pub fn on_reply(number: u64, reply: DiskReply, env: &mut HintsEnv<'_>) {
     let scan = &mut env.store.scan;
-    let Some(step) = scan.asked.pop_front() else { return };
+    let Some(step) = scan.asked.remove(&number) else { return };
     match (step, reply) {
         (Step::Sum(_), DiskReply::Sums { sums, .. }) => on_sums(sums, env),
         (Step::List(slot, _), DiskReply::Listed { page: Some(page), .. }) => on_page(slot, page, env),

@@ -52,11 +52,6 @@ impl Node {
                         replica::on_read(from, request, slot, lsn, stored, &mut env);
                     }
                 }
-                Some(DiskPurpose::ReadHint(key)) => {
-                    if let Some(mut env) = self.hinted_handoff(now, out) {
-                        replay::on_read(key, stored, &mut env);
-                    }
-                }
                 Some(_) | None => {}
             },
             DiskReply::ReadHash { ticket, lsn, found } => {
@@ -108,10 +103,15 @@ impl Node {
                         antientropy.on_disk(now.monotonic, Token(token), reply, effects);
                     });
                 }
-                Some(DiskPurpose::HintScan) => {
+                Some(DiskPurpose::ReadHint) => {
+                    if let Some(mut env) = self.hinted_handoff(now, out) {
+                        replay::on_read(reply, &mut env);
+                    }
+                }
+                Some(DiskPurpose::HintScan(number)) => {
                     let is_running = self.run_state == RunState::Running;
                     if let Some(mut env) = self.hinted_handoff(now, out).filter(|_| is_running) {
-                        scan::on_reply(reply, &mut env);
+                        scan::on_reply(number, reply, &mut env);
                     }
                 }
                 Some(DiskPurpose::Gc(token)) => self.on_gc_reply(now, token, reply, out),

@@ -88,6 +88,7 @@ pub struct Engine<S> {
     recovered: Lsn,
     /// Slots that have been checked against their checksums since startup.
     verified: SlotSet,
+    is_warming_up: bool,
     refusing: Option<Refusal>,
     /// Whether deletes are exempt from `refusing`.
     accepts_deletes: bool,
@@ -118,6 +119,7 @@ impl<S: Store> Engine<S> {
             largest_read: Cell::new(0),
             recovered: scan.end,
             verified: SlotSet::new(),
+            is_warming_up: true,
             refusing: None,
             accepts_deletes: false,
         };

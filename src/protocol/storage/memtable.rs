@@ -133,19 +133,16 @@ impl Memtable {
         self.frozen.records.prefetch(keys);
     }
 
-    /// The first keys of a slot after `after`, in order, each with its latest hash or `None` if it was
-    /// removed.
+    /// The first keys of a slot after `after`, in order, each with its latest value unless it was removed.
     pub(super) fn page(
         &self,
         slot: Slot,
         after: Option<&Bytes>,
         keys_max: usize,
-    ) -> impl Iterator<Item = (&[u8], Option<RecordHash>)> {
+    ) -> impl Iterator<Item = (&[u8], Option<Encoded<'_>>)> {
         let behind =
             self.newest(slot).filter(|(record, _)| after.is_none_or(|after| record.key() > &after[..]));
-        first_by_key(behind, keys_max)
-            .into_iter()
-            .map(|(record, _)| (record.key(), value_of(record).map(|value| claimed_hash(value.bytes()))))
+        first_by_key(behind, keys_max).into_iter().map(|(record, _)| (record.key(), value_of(record)))
     }
 
     /// The keys of a slot in no particular order, each with its latest value unless it was removed.

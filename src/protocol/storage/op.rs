@@ -94,7 +94,7 @@ pub enum DiskRequest {
     },
     /// Like `List`, but skips most keys that tombstone GC has no reason to read.
     ListDue(DueQuery),
-    /// Lists a page of keys from all slots, in the range's order. Later requests may be executed first.
+    /// Lists a page of keys from all slots, in the range's order.
     ListKeys {
         /// The node time by which to judge TTLs, if it is known.
         now: Option<WallTime>,
@@ -146,7 +146,13 @@ impl DiskRequest {
     /// Whether the disk may execute later requests first.
     #[must_use]
     pub fn may_wait(&self) -> bool {
-        matches!(self, DiskRequest::ReadMany { may_wait: true, .. } | DiskRequest::ListKeys { .. })
+        matches!(
+            self,
+            DiskRequest::ReadMany { may_wait: true, .. }
+                | DiskRequest::List { .. }
+                | DiskRequest::ListDue(_)
+                | DiskRequest::ListKeys { .. }
+        )
     }
 
     /// The slot and key of a single-record read or update.
@@ -223,6 +229,17 @@ pub struct Page {
     pub next: Option<Bytes>,
 }
 
+impl Page {
+    /// Ends the page after `keys_max` keys.
+    pub(super) fn limited_to(mut self, keys_max: usize) -> Page {
+        if self.entries.len() > keys_max {
+            self.entries.truncate(keys_max);
+            self.next = self.entries.last().map(|(key, _)| key.clone());
+        }
+        self
+    }
+}
+
 /// The parameters of a [`DiskRequest::ListDue`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DueQuery {
@@ -252,13 +269,18 @@ impl DueQuery {
         self.due_time(summary).is_some_and(|time| time <= self.due_by)
             || summary.newest_mark > self.marks_after
     }
+
+    /// The due time of a record with this summary, if it is after `due_by`.
+    pub(super) fn later_due_time(&self, summary: RecordSummary) -> Option<WallTime> {
+        self.due_time(summary).filter(|time| *time > self.due_by)
+    }
 }
 
 /// The result of a [`DiskRequest::ListDue`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DuePage {
     pub keys: Page,
-    /// No other record of the slot is due before this time.
+    /// No other record in the page's part of the slot is due before this time.
     pub next_due: Option<WallTime>,
     /// How many keys of the store were examined.
     pub scanned: usize,

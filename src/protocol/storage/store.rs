@@ -13,8 +13,12 @@ use starling_core::wire::keys::KeyRange;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::op::DueQuery;
+use super::op::{DuePage, DueQuery, Page};
 use super::sums::{SlotSum, Sums};
+
+/// A listing of due keys takes at most this many keys from the store, and examines at most this many in the memtable.
+/// That limits the time for which a crowded slot occupies the node.
+pub(super) const DUE_KEYS_MAX: usize = if cfg!(test) { 3 } else { 4_096 };
 
 /// A write to the store, which replaces or removes a key's whole value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,13 +100,8 @@ pub trait Store {
     /// The checksum of a slot's records, except those with these distinct keys, which may be replaced meanwhile.
     fn sum_without(&self, slot: Slot, keys: &[&[u8]]) -> Result<SlotSum, StoreError>;
 
-    /// Calls `visit` for at least the records that [match](DueQuery::matches) the query, in any order. Returns the
-    /// earliest due time among the slot's other records.
-    fn due(
-        &self,
-        query: &DueQuery,
-        visit: &mut dyn FnMut(&[u8], RecordHash, RecordSummary),
-    ) -> Result<Option<WallTime>, StoreError>;
+    /// Lists the records that [match](DueQuery::matches) the query, whatever its `keys_max`; see [`due_page_of`].
+    fn due(&self, query: &DueQuery) -> Result<DuePage, StoreError>;
 
     /// Calls `visit` for each key of the range in the index, in the range's order, until it returns false. To limit its
     /// work, it may also stop sooner, and then returns a key of the range up to which it has visited all.
@@ -126,6 +125,23 @@ pub fn sums_of(store: &impl Store, first: Slot, last: Slot) -> Result<Sums, Stor
         }
     })?;
     Ok(sums)
+}
+
+/// Builds the result of [`Store::due`] from at least the matching records of the slot, in any order, and the earliest due
+/// time of its other records.
+pub fn due_page_of(
+    query: &DueQuery,
+    records: Vec<(Bytes, RecordHash, RecordSummary)>,
+    others_due: Option<WallTime>,
+) -> DuePage {
+    let later = records.iter().filter_map(|(_, _, summary)| query.later_due_time(*summary));
+    let (next_due, scanned) = (later.chain(others_due).min(), records.len());
+    let due = records
+        .into_iter()
+        .filter(|(key, _, summary)| query.matches(*summary) && query.after.as_ref() < Some(key));
+    let mut entries = Vec::from_iter(due.map(|(key, hash, _)| (key, hash)));
+    entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    DuePage { keys: Page { entries, next: None }.limited_to(DUE_KEYS_MAX), next_due, scanned }
 }
 
 /// The simulator's store: an in-memory map that can roll back writes made since the last checkpoint.
@@ -215,15 +231,16 @@ impl Store for MemoryStore {
         Ok(others.map(|(_, value)| value.hash()).fold(SlotSum::default(), SlotSum::with))
     }
 
-    fn due(
-        &self,
-        query: &DueQuery,
-        visit: &mut dyn FnMut(&[u8], RecordHash, RecordSummary),
-    ) -> Result<Option<WallTime>, StoreError> {
-        let records = self.of_slot(query.slot).map(|(key, value)| (key, value.hash(), value.summary()));
+    fn due(&self, query: &DueQuery) -> Result<DuePage, StoreError> {
+        let records = self
+            .of_slot(query.slot)
+            .map(|(key, value)| (Bytes::copy_from_slice(key), value.hash(), value.summary()));
         let (due, others): (Vec<_>, Vec<_>) = records.partition(|(_, _, summary)| query.matches(*summary));
-        due.into_iter().for_each(|(key, hash, summary)| visit(key, hash, summary));
-        Ok(others.iter().filter_map(|(_, _, summary)| query.due_time(*summary)).min())
+        Ok(due_page_of(
+            query,
+            due,
+            others.iter().filter_map(|(_, _, summary)| query.due_time(*summary)).min(),
+        ))
     }
 
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {

@@ -1,5 +1,7 @@
 //! The timing of disk operations, and the tracing of their replies.
 
+use std::time::Duration;
+
 use starling_core::id::Lsn;
 use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 
@@ -13,6 +15,21 @@ pub(super) fn submit(cluster: &mut Cluster, index: usize, ticket: Ticket, reques
     cluster.checkers.disk_requested(&cluster.hosts, index, cluster.queue.now(), ticket, &request);
     #[cfg(feature = "planted-bugs")]
     cluster.planted.saw_disk_request(&request);
+    // Some requests wait for a load, and many others overtake them.
+    if request.may_wait() && ticket.0.is_multiple_of(13) {
+        let event = Event::DiskLoaded {
+            host: index,
+            boot: cluster.hosts[index].boot,
+            ticket,
+            request: request.into(),
+        };
+        return cluster.queue.push_after(Duration::from_millis(ticket.0 % 40), event);
+    }
+    enqueue(cluster, index, ticket, request);
+}
+
+/// Queues a request that does not wait, or has waited.
+pub(super) fn enqueue(cluster: &mut Cluster, index: usize, ticket: Ticket, request: DiskRequest) {
     let delay = cluster.random_micros((5, 100));
     let host = &mut cluster.hosts[index];
     host.disk.submit(ticket, request);

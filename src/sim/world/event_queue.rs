@@ -8,6 +8,7 @@ use starling_core::id::{NodeId, SessionId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::peer::PeerMessage;
+use starling_protocol::storage::op::{DiskRequest, Ticket};
 
 use super::duplicates::DuplicateEvent;
 use crate::platform::Connection;
@@ -89,6 +90,13 @@ pub(super) enum Event {
         host: usize,
         boot: u64,
     },
+    /// The records that a disk request has waited for are loaded.
+    DiskLoaded {
+        host: usize,
+        boot: u64,
+        ticket: Ticket,
+        request: Box<DiskRequest>,
+    },
     DiskSynced {
         host: usize,
         boot: u64,
@@ -169,6 +177,7 @@ impl Event {
             | Event::LateCopy { to: host, .. }
             | Event::Wake { host, .. }
             | Event::DiskExecute { host, .. }
+            | Event::DiskLoaded { host, .. }
             | Event::DiskSynced { host, .. }
             | Event::Asked { host, .. } => Some(*host),
             _ => None,

@@ -74,6 +74,16 @@ pub(crate) fn decode(mut block: Bytes) -> Result<Vec<Entry>, CorruptBlock> {
     if block.is_empty() { Ok(entries) } else { Err(CorruptBlock) }
 }
 
+/// Decodes only the entry at `position`.
+pub(super) fn decode_entry(mut block: Bytes, position: usize) -> Option<Entry> {
+    block.try_get_u8().ok().filter(|tag| *tag == TAG)?;
+    for _ in 0..position {
+        let length = u64::from(block.try_get_u32_le().ok()?) + u64::from(block.try_get_u32_le().ok()?);
+        block.advance(usize::try_from(length).ok().filter(|length| *length <= block.len())?);
+    }
+    take_entry(&mut block)
+}
+
 fn take_entry(block: &mut Bytes) -> Option<Entry> {
     let (key_len, header_len) = (block.try_get_u32_le().ok()?, block.try_get_u32_le().ok()?);
     let mut take = |length: u32| (length as usize <= block.len()).then(|| block.split_to(length as usize));
@@ -97,7 +107,11 @@ mod tests {
             let mut bytes = good.clone();
             bytes[rng.index(good.len())] = rng.bits() as u8 >> rng.below(8);
             bytes.truncate(rng.index(2 * good.len()));
-            assert!(decode(bytes.clone().into()).ok().is_none_or(|entries| encode(&entries) == bytes));
+            let singly =
+                Vec::from_iter((0..3).filter_map(|position| decode_entry(bytes.clone().into(), position)));
+            if let Ok(entries) = decode(bytes.clone().into()) {
+                assert_eq!((encode(&entries), &entries), (bytes, &singly));
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Reads records ahead of the requests that need them; see [`crate::loader`].
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
@@ -9,13 +10,19 @@ use starling_core::causality::RecordHash;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_core::wire::frame::LARGE_BYTES;
+use starling_protocol::storage::op::{DuePage, DueQuery};
+use starling_protocol::storage::store::StoreError;
 
 use super::SledStore;
 use super::block::Entry;
+use super::headers::{SlotVersion, Sorted};
 use crate::directory::os;
 
-/// One call reads no more records once they add up to this size.
-const LOADED_BYTES_MAX: u64 = 1 << 20;
+/// The size of one generation of [kept](LoadedRecords::keep) records.
+const KEPT_BYTES_MAX: usize = 4 << 20;
+
+/// The approximate memory of a kept record, besides its key and value.
+const KEPT_OVERHEAD_BYTES: usize = 200;
 
 /// After this many reads that have not waited, the next one probably will not either.
 const FAST_READS_MIN: u32 = 256;
@@ -36,8 +43,74 @@ pub(crate) enum Loaded {
     Record(StoredValue),
 }
 
+impl Loaded {
+    fn includes(&self, wanted: Wanted) -> bool {
+        wanted == Wanted::Hash || !matches!(self, Loaded::Hash(_))
+    }
+}
+
 /// The results of loads, by key.
-pub(crate) type LoadedRecords = BTreeMap<Bytes, Loaded>;
+#[derive(Debug, Default)]
+pub(crate) struct LoadedRecords {
+    /// The results for the current batch of requests.
+    pub(crate) batch: HashMap<Bytes, Loaded>,
+    /// Two generations of the threads' results, the newer one first. Many operations need a record again after a round
+    /// trip, even if the cache has no room for it, and a bulk request needs the results of several jobs.
+    kept: [HashMap<Bytes, Loaded>; 2],
+    newer_bytes: usize,
+}
+
+impl LoadedRecords {
+    /// Prefers a whole record to its hash.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Loaded> {
+        let found = std::iter::once(&self.batch).chain(&self.kept).filter_map(|results| results.get(key));
+        found.min_by_key(|loaded| matches!(loaded, Loaded::Hash(_)))
+    }
+
+    pub(crate) fn has(&self, key: &[u8], wanted: Wanted) -> bool {
+        self.get(key).is_some_and(|loaded| loaded.includes(wanted))
+    }
+
+    /// Like [`has`](LoadedRecords::has), but only for results that will last for a while.
+    pub(crate) fn keeps(&self, key: &[u8], wanted: Wanted) -> bool {
+        self.kept[0].get(key).is_some_and(|loaded| loaded.includes(wanted))
+    }
+
+    /// Holds a result until the batch ends.
+    pub(crate) fn add_to_batch(&mut self, key: Bytes, loaded: Loaded) {
+        if !matches!(loaded, Loaded::Hash(_)) || !self.batch.contains_key(&key) {
+            self.batch.insert(key, loaded);
+        }
+    }
+
+    /// Holds a result until enough newer ones have been kept.
+    pub(crate) fn keep(&mut self, key: &[u8], loaded: Loaded) {
+        let value_bytes = match &loaded {
+            Loaded::Hash(_) if self.kept[0].contains_key(key) => return,
+            Loaded::Record(value) => value.as_bytes().len(),
+            Loaded::Hash(_) | Loaded::Absent => 0,
+        };
+        if self.newer_bytes >= KEPT_BYTES_MAX {
+            (self.kept[1], self.newer_bytes) = (std::mem::take(&mut self.kept[0]), 0);
+        }
+        self.newer_bytes += key.len() + value_bytes + KEPT_OVERHEAD_BYTES;
+        // The key may be part of a large message.
+        self.kept[0].insert(Bytes::copy_from_slice(key), loaded);
+    }
+
+    pub(crate) fn discard(&mut self, is_stale: impl Fn(&[u8]) -> bool) {
+        for results in std::iter::once(&mut self.batch).chain(&mut self.kept) {
+            results.retain(|key, _| !is_stale(key));
+        }
+    }
+}
+
+/// The part of a slot that a listing needs.
+#[derive(Debug)]
+pub(crate) enum LoadedSlot {
+    Sorted(Arc<Sorted>),
+    Due(DuePage),
+}
 
 /// Tracks whether sled's files seem to be in the page cache. sled has no read that fails instead of waiting.
 #[derive(Debug, Default)]
@@ -64,16 +137,18 @@ impl RecentReads {
 }
 
 impl SledStore {
-    /// Lets `get` and `hash` use the result of a load.
-    pub(crate) fn keep_loaded(&mut self, key: Bytes, loaded: Loaded) {
-        if !matches!(self.loaded.get(&key), Some(Loaded::Record(_))) {
-            self.loaded.insert(key, loaded);
-        }
+    pub(crate) fn load_slot(&self, slot: Slot) -> Result<(LoadedSlot, SlotVersion), StoreError> {
+        self.headers.sorted(slot).map(|(sorted, version)| (LoadedSlot::Sorted(sorted), version))
     }
 
-    /// Reads one key, unless the wanted body is large or not in the page cache. The header should be in memory.
+    pub(crate) fn load_due(&self, query: &DueQuery) -> Result<(LoadedSlot, SlotVersion), StoreError> {
+        self.headers.due(query).map(|(page, version)| (LoadedSlot::Due(page), version))
+    }
+
+    /// Reads one key, unless its slot is in use, or the wanted body is large or not in the page cache. The header should be
+    /// in memory.
     pub(crate) fn load_if_cached(&self, slot: Slot, key: &[u8], wanted: Wanted) -> Option<Loaded> {
-        let entry = self.headers.get(slot, key).ok()?;
+        let entry = self.headers.try_get(slot, key)?;
         match (entry.as_ref().map(Entry::header), wanted) {
             (None, _) => Some(Loaded::Absent),
             (Some(header), Wanted::Hash) => Some(Loaded::Hash(header.hash)),
@@ -85,15 +160,16 @@ impl SledStore {
         }
     }
 
-    /// Reads at least the first of the keys, and returns one result for each key read.
+    /// Reads keys until their records add up to `bytes_max`, and returns one result for each key read.
     ///
     /// A result is `None` if sled has failed, which the database reports itself. It is also `None` if the body is
     /// missing, because a compaction may have moved it since its header was read. The request then reads the key
     /// itself, and notices any corruption.
-    pub(crate) fn load<'a>(
+    pub(crate) fn load(
         &self,
-        keys: impl Iterator<Item = &'a Bytes>,
+        keys: &[Bytes],
         wanted: Wanted,
+        bytes_max: u64,
     ) -> io::Result<Vec<Option<Loaded>>> {
         let (mut headers, mut bytes) = (Vec::new(), 0);
         for key in keys {
@@ -107,7 +183,7 @@ impl SledStore {
                 bytes += header.record_bytes();
             }
             headers.push(header);
-            if bytes >= LOADED_BYTES_MAX {
+            if bytes >= bytes_max {
                 break;
             }
         }

@@ -13,6 +13,8 @@
 //! removed, oldest first. sled keeps a prefix of its writes in a crash, and after any prefix each key has either its old or
 //! its new header. So the blocks need no manifest, and the part in memory is rebuilt by reading them.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
@@ -27,6 +29,9 @@ use super::block::{self, ENTRIES_MAX, Entry};
 /// In place of a fingerprint: there is no live entry at this position.
 const DEAD: u16 = 0;
 
+/// Keys that are spread evenly fill this many blocks per slot only beyond a hundred million keys.
+const UNCROWDED_BLOCKS_MAX: usize = 1_024;
+
 const NEVER: WallTime = WallTime(u64::MAX);
 
 /// The stored blocks of one slot.
@@ -34,12 +39,15 @@ pub(super) trait Blocks {
     /// Fails if the block is missing.
     fn read(&self, number: u64) -> Result<Vec<Entry>, StoreError>;
 
+    /// Reads one entry of a block.
+    fn read_entry(&self, number: u64, position: usize) -> Result<Entry, StoreError>;
+
     /// Atomically replaces a block, or removes it if there are no entries.
     fn write(&self, number: u64, entries: &[Entry]) -> Result<(), StoreError>;
 }
 
 /// The part of a slot log that is in memory.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SlotLog {
     /// Oldest first.
     blocks: Vec<BlockSummary>,
@@ -51,7 +59,7 @@ pub(super) struct SlotLog {
     newest_mark: WallTime,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct BlockSummary {
     number: u64,
     fingerprints: [u16; ENTRIES_MAX],
@@ -87,6 +95,21 @@ impl BlockSummary {
     }
 }
 
+/// A bitmap, with which a search for many keys takes one pass over the blocks.
+struct FingerprintSet([u64; 1 << 10]);
+
+impl FingerprintSet {
+    fn of<'a>(keys: impl Iterator<Item = &'a [u8]>) -> FingerprintSet {
+        let mut set = FingerprintSet([0; _]);
+        keys.map(fingerprint).for_each(|print| set.0[usize::from(print / 64)] |= 1 << (print % 64));
+        set
+    }
+
+    fn intersects(&self, block: &BlockSummary) -> bool {
+        block.fingerprints.iter().any(|print| self.0[usize::from(print / 64)] >> (print % 64) & 1 == 1)
+    }
+}
+
 impl SlotLog {
     /// Builds the log from all its blocks, oldest first. Also returns the live entries, sorted by key.
     pub(super) fn replay(blocks: &[(u64, Vec<Entry>)]) -> (SlotLog, Vec<Entry>) {
@@ -111,23 +134,44 @@ impl SlotLog {
         self.blocks.is_empty()
     }
 
-    /// A false positive has a probability of one in 65,536 for each key in the slot.
+    /// Whether a lookup takes too long for the node's thread.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.blocks.len() > UNCROWDED_BLOCKS_MAX
+    }
+
+    /// A false positive has a probability of one in 65,536 for each key in the slot, unless the slot is crowded.
     pub(super) fn may_contain(&self, key: &[u8]) -> bool {
-        self.candidates(key).next().is_some()
+        self.is_crowded() || self.candidates(key).next().is_some()
     }
 
     pub(super) fn get(&self, stored: &impl Blocks, key: &[u8]) -> Result<Option<Entry>, StoreError> {
-        for block in self.candidates(key) {
-            if let Some(entry) = block.live(stored.read(block.number)?).find(|entry| entry.key == key) {
+        for (number, position) in self.candidates(key) {
+            let entry = stored.read_entry(number, position)?;
+            if entry.key == key {
                 return Ok(Some(entry));
             }
         }
         Ok(None)
     }
 
-    fn candidates(&self, key: &[u8]) -> impl Iterator<Item = &BlockSummary> {
+    /// The block and position of each live entry with the key's fingerprint.
+    fn candidates(&self, key: &[u8]) -> impl Iterator<Item = (u64, usize)> {
         let wanted = fingerprint(key);
-        self.blocks.iter().rev().filter(move |block| block.has(wanted))
+        self.blocks.iter().rev().filter(move |block| block.has(wanted)).flat_map(move |block| {
+            (0..ENTRIES_MAX).filter(move |at| block.fingerprints[*at] == wanted).map(|at| (block.number, at))
+        })
+    }
+
+    /// The checksum of the live entries, except those with these keys.
+    pub(super) fn sum_without(&self, stored: &impl Blocks, keys: &[&[u8]]) -> Result<SlotSum, StoreError> {
+        let (wanted, mut sum) = (FingerprintSet::of(keys.iter().copied()), self.sum);
+        let keys = LazyCell::new(|| HashSet::<&[u8]>::from_iter(keys.iter().copied()));
+        for block in self.blocks.iter().filter(|block| wanted.intersects(block)) {
+            let entries =
+                block.live(stored.read(block.number)?).filter(|entry| keys.contains(&entry.key[..]));
+            sum = entries.map(|entry| entry.header().hash).fold(sum, SlotSum::without);
+        }
+        Ok(sum)
     }
 
     /// Visits the blocks that may match the query, and returns the earliest due time of the others.
@@ -177,9 +221,9 @@ impl SlotLog {
 
     /// Returns the live entries with the same keys as `changes`, sorted by key.
     fn mark_dead(&mut self, stored: &impl Blocks, changes: &[Entry]) -> Result<Vec<Entry>, StoreError> {
-        let wanted = Vec::from_iter(changes.iter().map(|entry| fingerprint(&entry.key)));
+        let wanted = FingerprintSet::of(changes.iter().map(|entry| &entry.key[..]));
         let mut replaced = Vec::new();
-        for block in self.blocks.iter_mut().filter(|block| wanted.iter().any(|wanted| block.has(*wanted))) {
+        for block in self.blocks.iter_mut().filter(|block| wanted.intersects(block)) {
             let entries = stored.read(block.number)?;
             for (entry, fingerprint) in entries.iter().zip(&mut block.fingerprints) {
                 if *fingerprint != DEAD && changes.binary_search_by(|new| new.key.cmp(&entry.key)).is_ok() {

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use starling_protocol::storage::engine::Engine;
+
 use super::StoreJob;
 use super::checkpoint_schedule::{DiskState, FULL_DISK_INTERVAL};
 use crate::Disk;
@@ -54,8 +56,8 @@ impl Disk {
             false => FLUSH_BATCH_RECORDS,
         };
         if self.is_flush_due() {
-            if !self.engine.is_flushing() {
-                self.invalidate_loads();
+            if !self.engine.is_flushing() && self.engine.unflushed_bytes() > 0 {
+                self.invalidate_loads(Engine::is_unflushed);
             }
             if let Some(flush_batch) = self.engine.take_flush_batch(records_max) {
                 self.checkpoints.is_flushed_since = true;

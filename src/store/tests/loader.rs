@@ -170,3 +170,43 @@ fn scan_sees_a_write_that_overtakes_it() {
         |_, found| assert!(matches!(&found[0].1, Stored::Present(record) if record.values() == ["new"])),
     );
 }
+
+#[test]
+fn bulk_load_outlasts_its_batch_and_a_flush_of_other_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = cold_disk(folder.path(), &Vec::from_iter((0..50).map(value)));
+    let keys = Vec::from_iter((0..50).map(key));
+    let missing = disk.keys_to_load(keys.iter().collect(), Wanted::Record);
+    let number = disk.start_bulk_load(&missing, Wanted::Record);
+    assert_eq!((missing.len(), disk.bulk_loaded_through()), (50, number - 1));
+    wait_until(&mut disk, |disk| disk.bulk_loaded_through() == number);
+    overwrite(&mut disk, key(0), 2, b"new");
+    flush_and_evict(&mut disk);
+    assert_eq!(disk.keys_to_load(keys.iter().collect(), Wanted::Record), [&key(0)]);
+    assert_eq!(read(&mut disk, key(1)), Stored::Present(record(1, &value(1))));
+    assert!(!disk.engine.store().has_read.get());
+    assert!(matches!(read(&mut disk, key(0)), Stored::Present(record) if record.values() == ["new"]));
+}
+
+#[test]
+fn listing_of_a_slot_includes_a_key_that_is_flushed_after_the_thread_has_read_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut disk, slot, mut replies) = (cold_disk(folder.path(), &[]), Slot::of_key(&key(0)), Vec::new());
+    disk.submit(Ticket(7), DiskRequest::List { slot, after: None, keys_max: 9 }, &mut replies).unwrap();
+    disk.dispatch_jobs();
+    let loaded = loop {
+        match disk.events.recv_timeout(TIMEOUT).unwrap() {
+            loaded @ Event::Loaded { .. } => break loaded,
+            other => disk.on_event(other, &mut Vec::new()),
+        }
+    };
+    update(&mut disk, key(0), put(1, Some(b"v")));
+    flush_and_evict(&mut disk);
+    disk.on_event(loaded, &mut replies);
+    assert_eq!(replies, [], "the thread's result is stale");
+    while replies.is_empty() {
+        disk.wait(TIMEOUT, &mut replies).unwrap();
+        replies.retain(|reply| matches!(reply, DiskReply::Listed { .. }));
+    }
+    assert!(matches!(&replies[0], DiskReply::Listed { page: Some(page), .. } if page.entries[0].0 == key(0)));
+}

@@ -190,7 +190,6 @@ impl Harness {
                 DiskPurpose::Fetch { from, request, slot } => self.with_env(|_, env| {
                     replica::on_read(from, request, slot, lsn, stored, env);
                 }),
-                DiskPurpose::ReadHint(key) => self.with_hints_env(|env| replay::on_read(key, stored, env)),
                 _ => Vec::new(),
             },
             DiskReply::ReadHash { ticket, lsn, found } => match self.take_purpose(ticket) {
@@ -248,10 +247,12 @@ impl Harness {
             DiskReply::Sums { ticket, .. }
             | DiskReply::Listed { ticket, .. }
             | DiskReply::DueListed { ticket, .. }
-            | DiskReply::ReadMany { ticket, .. } => {
-                self.take_purpose(ticket);
-                self.with_hints_env(|env| scan::on_reply(reply, env))
-            }
+            | DiskReply::ReadMany { ticket, .. } => match self.take_purpose(ticket) {
+                DiskPurpose::HintScan(number) => {
+                    self.with_hints_env(|env| scan::on_reply(number, reply, env))
+                }
+                _ => self.with_hints_env(|env| replay::on_read(reply, env)),
+            },
         };
         for waiter in ready {
             out.extend(match waiter {

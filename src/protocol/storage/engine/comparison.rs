@@ -16,8 +16,7 @@ use super::super::store::{Store, StoreError};
 use super::super::sums::{SlotSum, Sums};
 use super::{Engine, Version};
 
-/// The verification of a larger slot reads no values. They would delay a request, and the cache could hold only a small
-/// part of such a store anyway.
+/// The verification of a larger slot reads no values, because the cache could hold only a small part of such a store.
 pub const WARMED_SLOT_RECORDS_MAX: u64 = 64;
 
 /// How much of each record a check reads.
@@ -64,13 +63,24 @@ impl<S: Store> Engine<S> {
         planted!(LostAsAbsent => return Ok(None));
         // Eviction leaves a little room even in a full cache.
         let is_cache_warm = self.cache.bytes() >= self.cache_bytes_max() / 10 * 9;
-        let warms_cache = !is_cache_warm && self.sums.get(slot).count <= WARMED_SLOT_RECORDS_MAX;
+        let warms_cache =
+            self.is_warming_up && !is_cache_warm && self.sums.get(slot).count <= WARMED_SLOT_RECORDS_MAX;
         let corruption =
             self.find_corruption(slot, if warms_cache { Depth::Values } else { Depth::Hashes })?;
         if corruption.is_some() {
             self.cache.remove_slot(slot);
         }
         Ok(corruption)
+    }
+
+    /// Reports that these slots need no [`verify`](Engine::verify), because the caller has checked them.
+    pub fn mark_verified(&mut self, slots: impl Iterator<Item = Slot>) {
+        self.verified.extend(slots);
+    }
+
+    /// From now on, [`verify`](Engine::verify) reads no values, because requests would wait for them.
+    pub fn end_warm_up(&mut self) {
+        self.is_warming_up = false;
     }
 
     /// Checks a slot's records against its checksum, however often it has been checked before.

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use starling_core::causality::{KeyState, RecordHash, RecordSummary};
+use starling_core::causality::{KeyState, RecordHash};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
+use starling_core::stored_value::claimed_hash;
 use starling_core::time::WallTime;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 
 use super::super::encoded::Encoded;
 use super::super::op::{DuePage, DueQuery, Page};
-use super::super::store::{Store, StoreError};
+use super::super::store::{DUE_KEYS_MAX, Store, StoreError};
 use super::Engine;
 
 /// A page stops after this many bytes of keys.
@@ -46,39 +47,24 @@ impl<S: Store> Engine<S> {
             goes_on
         })?;
         let waiting = self.memtable.page(slot, after, keys_max.saturating_add(1));
+        let waiting = waiting.map(|(key, value)| (key, value.map(|value| claimed_hash(value.bytes()))));
         let (entries, next) = lay_over((found, until), waiting, keys_max, &KeyRange::default());
         Ok(Page { entries, next })
     }
 
     /// Returns the next page of a slot's due keys.
     pub(super) fn due_page(&self, query: &DueQuery) -> Result<DuePage, StoreError> {
-        let (mut due, mut next_due, mut scanned) = (Vec::new(), None, 0);
-        let mut consider = |key: &[u8], hash, summary: RecordSummary| {
-            next_due = earliest(next_due, query.due_time(summary).filter(|time| *time > query.due_by));
-            if query.matches(summary) && query.after.as_deref() < Some(key) {
-                due.push((Bytes::copy_from_slice(key), hash));
-            }
-        };
-        let next_unvisited = self.store.due(query, &mut |key, hash, summary| {
-            scanned += 1;
-            if self.memtable.get(query.slot, key).is_none() {
-                consider(key, hash, summary);
-            }
-        })?;
-        for (key, value) in self.memtable.values(query.slot) {
-            if let Some((hash, Ok(record))) = value.map(Encoded::open_trusted) {
-                consider(key, hash, record.summary());
-            }
-        }
-        due.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-        let keys_max = query.keys_max.max(1);
-        let next = (due.len() > keys_max).then(|| due[keys_max - 1].0.clone());
-        due.truncate(keys_max);
-        Ok(DuePage {
-            keys: Page { entries: due, next },
-            next_due: earliest(next_due, next_unvisited),
-            scanned,
-        })
+        let DuePage { keys: stored, mut next_due, scanned } = self.store.due(query)?;
+        let waiting =
+            self.memtable.page(query.slot, query.after.as_ref(), DUE_KEYS_MAX + 1).map(|(key, value)| {
+                let Some((hash, Ok(record))) = value.map(Encoded::open_trusted) else { return (key, None) };
+                let summary = record.summary();
+                next_due = next_due.into_iter().chain(query.later_due_time(summary)).min();
+                (key, query.matches(summary).then_some(hash))
+            });
+        let stored = (stored.entries.into_iter().collect(), stored.next);
+        let (entries, next) = lay_over(stored, waiting, DUE_KEYS_MAX, &KeyRange::default());
+        Ok(DuePage { keys: Page { entries, next }.limited_to(query.keys_max.max(1)), next_due, scanned })
     }
 
     /// Starts a [`DiskRequest::ListKeys`](super::super::op::DiskRequest::ListKeys), without reading the store.
@@ -127,10 +113,6 @@ impl KeyScan {
         let (keys, through) = lay_over((found, until.or(stopped_at)), waiting, keys_max, &range);
         Ok((lsn, KeyPage { keys, through }))
     }
-}
-
-fn earliest(one: Option<WallTime>, other: Option<WallTime>) -> Option<WallTime> {
-    one.into_iter().chain(other).min()
 }
 
 /// Overlays unflushed changes on a page from the store. Returns the merged keys and, if more may follow, the

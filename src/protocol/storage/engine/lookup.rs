@@ -112,6 +112,12 @@ impl<S: Store> Engine<S> {
         self.value_in_memory(slot, key).is_none()
     }
 
+    /// Whether the next flush, or the one in progress, changes this key in the store.
+    #[must_use]
+    pub fn is_unflushed(&self, slot: Slot, key: &[u8]) -> bool {
+        self.memtable.get(slot, key).is_some()
+    }
+
     /// The size of a key's record; zero unless it is in memory.
     #[must_use]
     pub fn bytes_in_memory(&self, slot: Slot, key: &[u8]) -> usize {

@@ -82,7 +82,7 @@ fn due_records_are_found(mut store: impl Store) {
     store.replace(&[holds(1, b"\x01", 2), lacks(1, b"\x02")], Lsn(2)).unwrap();
     let due = |due_by, marks_after| {
         let (due_by, marks_after) = (WallTime(due_by), WallTime(marks_after));
-        let query = DueQuery {
+        let mut query = DueQuery {
             slot: slot(1),
             after: None,
             keys_max: 1,
@@ -91,12 +91,15 @@ fn due_records_are_found(mut store: impl Store) {
             skips_tombstones: false,
         };
         let (mut keys, mut later) = (BTreeSet::new(), Vec::new());
-        let mut visit = |key: &[u8], _, summary| match query.matches(summary) {
-            true => assert!(keys.insert(key[0])),
-            false => later.extend(summary.due_time),
-        };
-        let unvisited = store.due(&query, &mut visit).unwrap();
-        (keys, later.into_iter().chain(unvisited).min())
+        loop {
+            let page = store.due(&query).unwrap();
+            page.keys.entries.iter().for_each(|(key, _)| assert!(keys.insert(key[0])));
+            later.extend(page.next_due);
+            query.after = page.keys.next;
+            if query.after.is_none() {
+                return (keys, later.into_iter().min());
+            }
+        }
     };
     assert_eq!(due(1_999, 1_000), ([].into(), Some(WallTime(2_000))));
     assert_eq!(due(2_004, 1_000), ([0, 3, 4].into(), Some(WallTime(2_005))));

@@ -25,6 +25,10 @@ impl Blocks for Recorded {
         Ok(self.current.borrow()[&number].clone())
     }
 
+    fn read_entry(&self, number: u64, position: usize) -> Result<Entry, StoreError> {
+        Ok(self.read(number)?.swap_remove(position))
+    }
+
     fn write(&self, number: u64, entries: &[Entry]) -> Result<(), StoreError> {
         assert_eq!(block::fitting(entries), entries.len());
         let mut current = self.current.borrow_mut();
@@ -90,6 +94,10 @@ fn log_agrees_with_a_map_and_a_crash_leaves_each_key_old_or_new() {
             );
             assert!(log.length <= 2 * model.len() + 2 * ENTRIES_MAX);
             assert!(keys.iter().all(|key| log.get(&stored, key).unwrap().as_ref() == model.get(&key[..])));
+            let omitted = Vec::from_iter(keys.iter().step_by(3).map(|key| &key[..]));
+            let others = model.values().filter(|entry| !omitted.contains(&&entry.key[..]));
+            let sum = others.map(|entry| entry.header().hash).fold(SlotSum::default(), SlotSum::with);
+            assert_eq!(log.sum_without(&stored, &omitted), Ok(sum));
             let next_due = log.due(&stored, &query(0), |_| panic!("nothing is due"));
             assert_eq!(next_due, Ok(model.values().map(due_time).min()));
 

@@ -87,7 +87,9 @@ fn scan_finds_every_due_key_and_lists_no_others() {
         assert!((&model.due_by(time) - &changed).is_subset(&listed));
         assert_eq!(model.scan(time, |_| {}), model.due_by(time));
         // Until the next flush, the store still has the due times of replaced records.
-        let next_due = model.engine.due_page(&query(time)).unwrap().next_due.unwrap_or(WallTime(u64::MAX));
+        let page = |after| model.engine.due_page(&DueQuery { after, ..query(time) }).unwrap();
+        let pages = std::iter::successors(Some(page(None)), |last| Some(page(Some(last.keys.next.clone()?))));
+        let next_due = pages.filter_map(|page| page.next_due).min().unwrap_or(WallTime(u64::MAX));
         assert!(time < next_due && model.due_times().all(|(_, due)| due <= time || next_due <= due));
     }
 }
