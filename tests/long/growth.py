@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures how one node's costs grow with its data: random keys of 40 bytes, and values of 100. Needs Linux.
 
-costs: CPU per imported key and per Redis GET, peak memory, disk use, the time to serve after kill -9,
-    and the speed at which a second node joins.
+costs: CPU per imported key and per Redis GET, peak memory, disk use, the time to serve after kill -9 at the end of
+    an import, and the speed at which a second node joins.
 expiry: the number of expired keys that are still stored, while new ones arrive next to the permanent keys.
 """
 
@@ -25,6 +25,8 @@ from redis_load import call_each, connect, spawn
 
 CONNECTIONS = 64
 KEYS_PER_MSET = 100
+# The crash follows the import of this many more keys.
+KEYS_BEFORE_CRASH = 1_000_000
 # Enough writes in flight to saturate a node.
 PIPELINES, PIPELINE_DEPTH = 8, 64
 # A server that uses less than this share of a core has finished its background work.
@@ -65,10 +67,10 @@ class Starling:
     def status(self, field: str, node: int = 0) -> int:
         return json.loads(self.lab.run("lab --dir lab --json status").splitlines()[node])[field]
 
-    def load(self, keys: int) -> None:
+    def load(self, keys: range) -> None:
         with tempfile.NamedTemporaryFile("w", dir=self.lab.directory, suffix=".tsv") as file:
             file.write("key\tvalue\n")
-            file.writelines("\t".join(record(number)) + "\n" for number in range(keys))
+            file.writelines("\t".join(record(number)) + "\n" for number in keys)
             file.flush()
             self.lab.run(f"import {Path(file.name).name} --lab lab")
 
@@ -96,10 +98,10 @@ class Kvrocks:
         self.process = spawn(self.cleanup, self.binary, *paths, *flags.split())
         self.pid = self.process.pid
 
-    def load(self, keys: int) -> None:
+    def load(self, keys: range) -> None:
         with connect(self.port) as connection:
-            for first in range(0, keys, KEYS_PER_MSET):
-                numbers = range(first, min(first + KEYS_PER_MSET, keys))
+            for first in keys[::KEYS_PER_MSET]:
+                numbers = range(first, min(first + KEYS_PER_MSET, keys.stop))
                 command = "MSET " + " ".join(word for number in numbers for word in record(number))
                 replies = call_each([connection], [command])
                 assert replies == ["+OK"], replies
@@ -137,7 +139,8 @@ def settle(store: Store) -> None:
     print(f"the server is still busy after {SETTLE_SECONDS_MAX} s; its later work is not counted")
 
 
-def cpu_per_get(store: Store, keys: int, seconds: int) -> float:
+def run_gets(store: Store, keys: int, seconds: int) -> tuple[int, float]:
+    """Returns the number of GETs, and the server's CPU time for each."""
     connections = [connect(store.port) for _ in range(CONNECTIONS)]
     before, gets, until = cpu_seconds(store.pid), 0, time.monotonic() + seconds
     while time.monotonic() < until:
@@ -149,7 +152,7 @@ def cpu_per_get(store: Store, keys: int, seconds: int) -> float:
                 length,
             )
         gets += CONNECTIONS
-    return (cpu_seconds(store.pid) - before) / gets
+    return gets, (cpu_seconds(store.pid) - before) / gets
 
 
 def join(store: Starling, keys: int, seconds_max: int) -> Iterator[tuple[str, float]]:
@@ -167,21 +170,26 @@ def costs_of(store: Store, keys: int, options: argparse.Namespace) -> Iterator[t
     seconds = options.seconds
     await_reply(store, "SET probe 1", "+OK")
     before = cpu_seconds(store.pid)
-    store.load(keys)
+    store.load(range(keys))
+    first_gets, first_cost = run_gets(store, keys, seconds)
     settle(store)
-    yield "CPU per imported key, µs", (cpu_seconds(store.pid) - before) / keys * 1e6
-    # The first window warms the cache.
-    cpu_per_get(store, keys, seconds)
-    yield "CPU per GET, µs", cpu_per_get(store, keys, seconds) * 1e6
+    used = cpu_seconds(store.pid) - before
+    _, cost = run_gets(store, keys, seconds)
+    yield "CPU per imported key, µs", (used - first_gets * cost) / keys * 1e6
+    yield "CPU per GET right after the import, µs", first_cost * 1e6
+    yield "CPU per GET later, µs", cost * 1e6
     yield "disk, MiB", disk_mib(store.directory)
-    peak, started = peak_memory_mib(store.pid), time.monotonic()
+    store.load(range(keys, keys := keys + KEYS_BEFORE_CRASH))
+    yield "peak memory, MiB", peak_memory_mib(store.pid)
+    started = time.monotonic()
     store.crash_and_restart()
     await_reply(store, f"EXISTS {record(keys - 1)[0]}", ":1")
     await_reply(store, "SET probe 2", "+OK")
     yield "first read and write after kill -9, s", time.monotonic() - started
+    settle(store)
+    yield "peak memory after the restart, MiB", peak_memory_mib(store.pid)
     if isinstance(store, Starling) and options.join_seconds:
         yield from join(store, keys, options.join_seconds)
-    yield "peak memory, MiB", max(peak, peak_memory_mib(store.pid))
 
 
 def costs(options: argparse.Namespace) -> None:
@@ -201,7 +209,7 @@ def costs(options: argparse.Namespace) -> None:
 
 def expiry_of(store: Starling, keys: int, rate: int, minutes: int) -> Iterator[list[float]]:
     """Writes keys that live for one second. GC may remove them a minute later, so their number should level off."""
-    store.load(keys)
+    store.load(range(keys))
     settle(store)
     port = store.lab.start_gateway(store.cleanup, "--pipelines", "concurrent")
     connections = cycle([connect(port) for _ in range(PIPELINES)])
