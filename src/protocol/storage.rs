@@ -17,6 +17,7 @@ pub mod log;
 mod memtable;
 pub mod op;
 mod record_map;
+pub mod replay;
 mod slot_map;
 pub mod store;
 pub mod sums;

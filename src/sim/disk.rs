@@ -17,8 +17,9 @@ use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
 use starling_core::wire::history::HistoryQuery;
 use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
+use starling_protocol::storage::log::{Group, LogId, SegmentName};
 use starling_protocol::storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Ticket};
+use starling_protocol::storage::replay::Replay;
 use starling_protocol::storage::store::{MemoryStore, Replacement, Store, sums_of};
 use starling_protocol::storage::suspect_slots::SuspectSlots;
 
@@ -135,16 +136,15 @@ impl Disk {
     /// Unless the log was corrupted on purpose, an error means a bug in the storage engine: this disk never
     /// loses data that it reported as durable.
     pub(super) fn open(&mut self) -> Result<BTreeMap<MetaKey, Bytes>, String> {
-        let scan = self.scan();
         #[cfg(feature = "planted-bugs")]
-        let scan = planted_faults::truncated_log(self).map_or(scan, Ok);
-        let scan = scan?;
-        let end = scan.end;
+        planted_faults::truncate_log(self);
+        let replay = self.replay()?;
+        let end = replay.scan.end;
         let store = match &mut self.content {
             Content::Closed(store) => std::mem::take(store),
             Content::Open(_) => return Err("the directory is in use".to_owned()),
         };
-        let mut engine = Engine::recover(store, scan).map_err(|error| error.to_string())?;
+        let mut engine = Engine::recover(store, replay).map_err(|error| error.to_string())?;
         engine.set_memory(MEMORY_BYTES);
         // Runs with small pages also get a short change history, so that watches fall behind it.
         engine.set_history_bytes(if self.page_keys.is_some() { 32 << 10 } else { 1 << 20 });
@@ -417,7 +417,7 @@ impl Disk {
             let Some(segment) = rng.pick(&full).copied() else { return false };
             let (at, bit) = (rng.index(self.segments[segment].bytes.len()), 1 << rng.below(8));
             self.segments[segment].bytes[at] ^= bit;
-            if self.scan().is_err() {
+            if self.replay().is_err() {
                 return true;
             }
             self.segments[segment].bytes[at] ^= bit;
@@ -472,13 +472,9 @@ impl Disk {
         self.content = Content::Closed(store);
     }
 
-    fn scan(&self) -> Result<Scan, String> {
-        let mut scanner = Scanner::new(self.log);
-        for segment in &self.segments {
-            scanner.segment(segment.generation, &segment.bytes).map_err(|error| error.to_string())?;
-        }
-        scanner.coalesce();
-        Ok(scanner.finish())
+    fn replay(&self) -> Result<Replay, String> {
+        let segments = self.segments.iter().map(|segment| (segment.generation, &segment.bytes[..]));
+        Replay::of(self.log, segments).map_err(|error| error.to_string())
     }
 
     fn begin_segment(&mut self, through: Lsn) {

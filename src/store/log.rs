@@ -20,11 +20,12 @@
 pub(crate) mod segment_file;
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use starling_core::id::Lsn;
-use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
+use starling_protocol::storage::log::{Group, LogId, Scanner, SegmentName};
+use starling_protocol::storage::replay::Replay;
 
 use self::segment_file::{FILL_BYTES, SegmentFile};
 use super::OpenError;
@@ -96,7 +97,11 @@ pub(super) struct FoundLog {
 
 impl FoundLog {
     /// Reads the log in `folder`, if there is one.
-    pub(super) fn read(folder: &Path, log: LogId, history_bytes: u64) -> Result<(FoundLog, Scan), OpenError> {
+    pub(super) fn read(
+        folder: &Path,
+        log: LogId,
+        history_bytes: u64,
+    ) -> Result<(FoundLog, Replay), OpenError> {
         let failed = |doing| move |source| OpenError::io(doing, folder, source);
         let (mut segments, mut spares) = (Vec::new(), Vec::new());
         let files = match fs::read_dir(folder) {
@@ -115,22 +120,30 @@ impl FoundLog {
             }
         }
         segments.sort_unstable();
-        let mut scanner = Scanner::new(log);
-        scanner.set_history_bytes(history_bytes);
-        let mut closed = Vec::new();
+        let (mut scanner, mut closed, mut bytes) = (Scanner::new(log), Vec::new(), Vec::new());
+        let read = |path: &Path, bytes: &mut Vec<u8>| {
+            bytes.clear();
+            File::open(path)
+                .and_then(|mut file| file.read_to_end(bytes))
+                .map_err(|source| OpenError::io("read", path, source))
+        };
         for (generation, path) in &segments {
-            let bytes = fs::read(path).map_err(|source| OpenError::io("read", path, source))?;
+            read(path, &mut bytes)?;
             if scanner.segment(*generation, &bytes)? {
                 closed.push(ClosedSegment { path: path.clone(), last: scanner.end() });
-                scanner.coalesce();
             } else {
                 spares.push(path.clone());
             }
         }
+        let mut replay = scanner.finish();
+        replay.set_history_bytes(history_bytes);
+        for (generation, path) in &segments {
+            read(path, &mut bytes)?;
+            replay.segment(*generation, &bytes)?;
+        }
         let generation = segments.last().map_or(0, |(generation, _)| *generation);
-        let scan = scanner.finish();
-        let (folder, end, synced) = (folder.to_owned(), scan.end, scan.synced);
-        Ok((FoundLog { folder, log, generation, end, synced, closed, spares }, scan))
+        let (folder, end, synced) = (folder.to_owned(), replay.scan.end, replay.scan.synced);
+        Ok((FoundLog { folder, log, generation, end, synced, closed, spares }, replay))
     }
 
     /// Syncs everything that was read, and starts a new segment with an end marker.

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::log::Entry;
 use starling_protocol::storage::op::MetaKey;
 use starling_protocol::storage::suspect_slots::SuspectSlots;
 
@@ -41,15 +40,7 @@ pub fn read_meta(path: &Path) -> Result<BTreeMap<MetaKey, Bytes>, OpenError> {
         return Ok(BTreeMap::new());
     }
     let directory = Directory::open(path)?;
-    let (_, scan) = FoundLog::read(&directory.log_folder(), directory.log, 0)?;
-    let (checkpointed_at, checkpoint) = scan.checkpoint();
-    let mut meta = BTreeMap::from_iter(checkpoint.meta.into_iter().map(|(key, value)| (key, Some(value))));
-    for (_, entry) in scan.entries.into_iter().filter(|(lsn, _)| *lsn > checkpointed_at) {
-        if let Entry::Meta(changes) = entry {
-            meta.extend(changes);
-        }
-    }
-    Ok(meta.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+    Ok(FoundLog::read(&directory.log_folder(), directory.log, 0)?.1.meta)
 }
 
 impl Disk {
@@ -77,29 +68,29 @@ impl Disk {
             return Err(OpenError::NotDurable);
         }
         let mut directory = Directory::open(path)?;
-        let (found, scan) = FoundLog::read(&directory.log_folder(), directory.log, options.history_bytes)?;
-        tracing::info!(
-            entries = scan.entries.len(), end = scan.end.0, tail = ?scan.tail, "read the log of {}", path.display()
-        );
+        let (found, replay) = FoundLog::read(&directory.log_folder(), directory.log, options.history_bytes)?;
+        let (scan, low_water) = (&replay.scan, replay.scan.checkpoint.low_water);
+        let entries = scan.end.0.saturating_sub(low_water.0);
+        tracing::info!(entries, end = scan.end.0, tail = ?scan.tail, "read the log of {}", path.display());
         let stores = Stores::new(path, directory.log);
         let mut opening = Opening {
             directory: &mut directory,
             stores: &stores,
             options: &options,
-            low_water: scan.checkpoint().1.low_water,
+            low_water,
             end: scan.end,
             is_interrupted: &is_interrupted,
             progress_logged_at: Instant::now(),
         };
         let opened = opening.open()?;
-        let must_replay = !scan.entries.is_empty();
+        let must_replay = scan.start < scan.end;
         // If a migration's copy fails, the old store is still intact, so this must not count as data loss.
         let of_new_store = |error| match error {
             OpenError::Store(error) if opened.is_migrated => OpenError::MigrationFailed(error.0),
             error => error,
         };
         let mut engine =
-            Engine::recover(opened.store.clone(), scan).map_err(|error| of_new_store(error.into()))?;
+            Engine::recover(opened.store.clone(), replay).map_err(|error| of_new_store(error.into()))?;
         let mut suspect_slots = SuspectSlots::default();
         if opened.is_salvaged || opened.is_migrated {
             for (slot, why) in opening.switch_to(&opened, &mut engine).map_err(of_new_store)? {

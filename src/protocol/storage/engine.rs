@@ -25,9 +25,10 @@ use super::cache::RecordCache;
 use super::encoded::Encoded;
 pub use super::flush_batch::FlushBatch;
 use super::history::ChangeHistory;
-use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
+use super::log::{Checkpoint, Entry, Group, Untrusted};
 use super::memtable::{IndexUpdate, Memtable, Version};
-use super::op::{DiskReply, DiskRequest, MetaEntry, MetaKey, PerKey, Stored, Ticket};
+use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
+use super::replay::{Replay, replace_meta};
 use super::store::{Store, StoreError};
 use super::sums::Sums;
 
@@ -95,89 +96,53 @@ pub struct Engine<S> {
 }
 
 impl<S: Store> Engine<S> {
-    /// Recovers an engine from a store and a scan of its log. Pass an empty scan for a new directory.
+    /// Recovers an engine from a store and the replay of its log. Pass an empty replay for a new directory.
     ///
-    /// This writes nothing: entries after the last checkpoint go back into the memtable and are flushed like
+    /// This writes nothing: entries after the last checkpoint are back in the memtable and are flushed like
     /// any others. From here on the whole scanned log counts as durable, so the caller must sync it before
     /// serving requests.
-    pub fn recover(store: S, mut scan: Scan) -> Result<Engine<S>, RecoverError> {
-        let mut engine = Engine {
-            store,
-            meta: BTreeMap::new(),
-            sums: Sums::default(),
-            memtable: Memtable::default(),
-            cache: RecordCache::default(),
-            memory_bytes: 0,
-            history: std::mem::take(&mut scan.history),
-            encoded: Vec::new(),
-            groups: VecDeque::new(),
-            in_flight: None,
-            is_batch_in_flight: false,
-            last: scan.end,
-            synced: scan.end,
-            flushed: Lsn(0),
-            largest_read: Cell::new(0),
-            recovered: scan.end,
-            verified: SlotSet::new(),
-            is_warming_up: true,
-            refusing: None,
-            accepts_deletes: false,
-        };
-        let (checkpointed_at, checkpoint) = scan.checkpoint();
-        let (low_water, end) = (checkpoint.low_water, scan.end);
-        let first = scan.entries.first().map_or(Lsn(end.0 + 1), |(lsn, _)| *lsn);
-        if first.0 > low_water.0 + 1 {
-            return Err(Untrusted::Beheaded { first, needed: Lsn(low_water.0 + 1) }.into());
+    pub fn recover(store: S, replay: Replay) -> Result<Engine<S>, RecoverError> {
+        let Replay { scan, meta, sums, memtable, mut history, through, .. } = replay;
+        let (low_water, end, flushed) = (scan.checkpoint.low_water, scan.end, store.through()?);
+        if scan.start > low_water {
+            return Err(
+                Untrusted::Beheaded { first: Lsn(scan.start.0 + 1), needed: Lsn(low_water.0 + 1) }.into()
+            );
         }
-        let flushed = engine.store.through()?;
+        if through != end {
+            return Err(Untrusted::Changed { after: through }.into());
+        }
         if flushed > end {
             return Err(Untrusted::LogBehindStore { end, flushed }.into());
         }
         if flushed < low_water {
             return Err(Untrusted::StoreBehindCheckpoint { flushed, low_water }.into());
         }
-        engine.flushed = low_water;
-        engine.meta = checkpoint.meta.into_iter().collect();
-        engine.sums = checkpoint.sums.into_iter().collect();
-        for (lsn, entry) in scan.entries {
-            engine.replay(lsn, entry, checkpointed_at);
-        }
+        history.link_entries();
+        let mut engine = Engine {
+            store,
+            meta,
+            sums,
+            memtable,
+            cache: RecordCache::default(),
+            memory_bytes: 0,
+            history,
+            encoded: Vec::new(),
+            groups: VecDeque::new(),
+            in_flight: None,
+            is_batch_in_flight: false,
+            last: end,
+            synced: end,
+            flushed: low_water,
+            largest_read: Cell::new(0),
+            recovered: end,
+            verified: SlotSet::new(),
+            is_warming_up: true,
+            refusing: None,
+            accepts_deletes: false,
+        };
         engine.count_others_as_flushed();
         Ok(engine)
-    }
-
-    /// Replays one log entry. Slot checksums and metadata are replayed from the checkpoint entry onwards.
-    /// Records are replayed from the checkpoint's low-water mark, which is earlier.
-    fn replay(&mut self, lsn: Lsn, entry: Entry, checkpointed_at: Lsn) {
-        let (slot, key, old, value) = match entry {
-            Entry::Put { slot, key, old, value } => (slot, key, old, Some(value)),
-            Entry::Removed { slot, key, old } => (slot, key, old, None),
-            Entry::Meta(entries) => {
-                if lsn > checkpointed_at {
-                    self.replace_meta(entries);
-                }
-                return;
-            }
-            Entry::Checkpoint(_) => return,
-            Entry::CorruptDropped { slot, sum } => {
-                if lsn > checkpointed_at {
-                    self.sums.set(slot, sum);
-                }
-                return;
-            }
-        };
-        // Always rewrite the index entry, since a crash may have rolled the index back further than the
-        // record.
-        let update =
-            value.as_ref().map(|value| IndexUpdate { state: value.summary().state, before_ballot: None });
-        planted!(IndexNotReplayed => let update = None);
-        if lsn > checkpointed_at {
-            self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
-        }
-        if lsn > self.flushed {
-            let value = value.as_ref().map(Encoded::of);
-            self.memtable.insert(slot, &key, value, update, Version { lsn, old }, || None);
-        }
     }
 
     /// Executes a request and pushes its reply. An error means that the store failed and the node must stop.
@@ -235,7 +200,7 @@ impl<S: Store> Engine<S> {
             }
             DiskRequest::Meta { entries } => {
                 let lsn = self.log(&Entry::Meta(entries.clone()));
-                self.replace_meta(entries);
+                replace_meta(&mut self.meta, entries);
                 DiskReply::MetaApplied { ticket, lsn }
             }
             DiskRequest::DropCorrupt { slot } => {
@@ -404,15 +369,6 @@ impl<S: Store> Engine<S> {
         self.cache.shrink_to(self.cache_bytes_max());
     }
 
-    fn replace_meta(&mut self, entries: Vec<MetaEntry>) {
-        for (key, value) in entries {
-            match value {
-                Some(value) => self.meta.insert(key, value),
-                None => self.meta.remove(&key),
-            };
-        }
-    }
-
     /// Returns the next group to write and sync, or `None` if there is none or the previous one is still in
     /// flight.
     pub fn take_group(&mut self) -> Option<Group> {
@@ -549,6 +505,12 @@ impl<S: Store> Engine<S> {
     pub fn unsynced_bytes(&self) -> u64 {
         let in_flight = self.in_flight.map_or(0, |(_, bytes)| bytes);
         (self.groups.iter().map(Group::len).sum::<usize>() + in_flight) as u64
+    }
+
+    /// The LSN up to which the flush in progress reaches, or else the next one would.
+    #[must_use]
+    pub fn flush_end(&self) -> Lsn {
+        self.memtable.flush_end().unwrap_or(self.last)
     }
 
     /// Whether a flush is in progress, so that more batches will follow.

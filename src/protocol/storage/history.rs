@@ -13,7 +13,6 @@ use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::history::HistoryPage;
 
 use super::encoded::Encoded;
-use super::log::Entry;
 
 /// The default memory budget of the history.
 pub const HISTORY_BYTES: u64 = 32 << 20;
@@ -120,12 +119,17 @@ impl ChangeHistory {
         self.shrink();
     }
 
+    /// No more changes than this fit in a budget.
+    pub(super) fn changes_max(bytes: u64) -> u64 {
+        bytes / (2 * CHANGE_BYTES) as u64
+    }
+
     /// The history has every change after this LSN.
     pub(super) fn floor(&self) -> Lsn {
         self.floor
     }
 
-    /// Notes that the log no longer has any entry up to `floor`.
+    /// Notes that the changes up to `floor` will not be added.
     pub(super) fn begin_after(&mut self, floor: Lsn) {
         self.floor = floor;
     }
@@ -171,17 +175,7 @@ impl ChangeHistory {
         &mut self.chunk
     }
 
-    /// Adds a log entry. The log does not store the record it replaced, so that is left empty.
-    pub(super) fn push_entry(&mut self, lsn: Lsn, entry: &Entry) {
-        match entry {
-            Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(Encoded::of(value))),
-            Entry::Removed { slot, key, .. } => self.push(lsn, *slot, key, None, None),
-            Entry::Meta(_) | Entry::Checkpoint(_) | Entry::CorruptDropped { .. } => {}
-        }
-    }
-
-    /// Fills in the record that each entry replaced, from the earlier entries. Call this after the last
-    /// [`push_entry`](ChangeHistory::push_entry).
+    /// Fills in the record that each change replaced, which the log does not store, from the earlier changes.
     pub(super) fn link_entries(&mut self) {
         let mut newest = BTreeMap::new();
         self.bytes = 0;

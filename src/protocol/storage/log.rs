@@ -34,8 +34,6 @@
 //! The seed is random for each data directory and never leaves it. A client therefore cannot craft a value
 //! that looks like a valid group when recovery searches a torn tail.
 
-mod coalescing;
-
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 use starling_core::causality::RecordHash;
@@ -47,14 +45,17 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoded::Encoded;
-use super::history::ChangeHistory;
 use super::op::MetaKey;
+use super::replay::Replay;
 use super::sums::SlotSum;
 
 const MAGIC: [u8; 4] = *b"STLG";
 const VERSION: u16 = 1;
 const HEADER: usize = 56;
 const ALIGNMENT: usize = 8;
+
+/// The start of an encoded [`Entry::Checkpoint`].
+const CHECKPOINT_TAG: [u8; 4] = 3_u32.to_le_bytes();
 
 /// The initial capacity of a group: enough for one or two typical entries.
 const GROUP_BYTES: usize = 4 << 10;
@@ -275,6 +276,9 @@ pub enum Untrusted {
         /// The checkpoint's low-water mark.
         low_water: Lsn,
     },
+    /// The replay did not find the entries that the scan had found.
+    #[error("the log was corrupt after entry {after} when it was read a second time", after = after.0)]
+    Changed { after: Lsn },
     /// The oldest segments are missing.
     #[error("the log begins at entry {first}, but entry {needed} is still needed", first = first.0, needed = needed.0)]
     Beheaded {
@@ -294,34 +298,23 @@ pub enum Tail {
     Torn,
 }
 
-/// The contents of a whole log.
+/// The outline of a whole log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// All entries in order, with no gaps unless they were [coalesced](Scanner::coalesce).
-    pub entries: Vec<(Lsn, Entry)>,
+    /// The log has every entry after this LSN.
+    pub start: Lsn,
     /// The LSN of the last entry; zero for an empty log.
     pub end: Lsn,
     /// Later group headers confirm that the log was synced up to this LSN. Entries after it are readable but
     /// may exist only in the page cache.
     pub synced: Lsn,
     pub tail: Tail,
-    /// The most recent changes, including those coalesced out of `entries`.
-    pub history: ChangeHistory,
+    /// The LSN of the latest checkpoint; zero if the log has none.
+    pub checkpointed_at: Lsn,
+    pub checkpoint: Checkpoint,
 }
 
-impl Scan {
-    /// The latest checkpoint and its LSN, or an empty checkpoint at zero if the log has none.
-    #[must_use]
-    pub fn checkpoint(&self) -> (Lsn, Checkpoint) {
-        let newest = self.entries.iter().rev().find_map(|(lsn, entry)| match entry {
-            Entry::Checkpoint(checkpoint) => Some((*lsn, checkpoint.clone())),
-            _ => None,
-        });
-        newest.unwrap_or_default()
-    }
-}
-
-/// Reads a log segment by segment.
+/// Validates a log segment by segment, and finds the checkpoint from which a [`Replay`] starts.
 ///
 /// A bad group is a torn write in two cases: if no valid group follows it, or if a *later segment* starts at
 /// the LSN that the bad group would have had, which means that an earlier recovery discarded the group.
@@ -336,22 +329,12 @@ pub struct Scanner {
 impl Scanner {
     #[must_use]
     pub fn new(log: LogId) -> Scanner {
+        let (start, end, synced, checkpointed_at, checkpoint) = Default::default();
         Scanner {
             log,
             has_entries: false,
-            scan: Scan {
-                entries: Vec::new(),
-                end: Lsn(0),
-                synced: Lsn(0),
-                tail: Tail::Clean,
-                history: ChangeHistory::default(),
-            },
+            scan: Scan { start, end, synced, tail: Tail::Clean, checkpointed_at, checkpoint },
         }
-    }
-
-    /// Sets the memory budget of [`Scan::history`].
-    pub fn set_history_bytes(&mut self, bytes: u64) {
-        self.scan.history.set_bytes_max(bytes);
     }
 
     /// Reads the next segment; call it in generation order. Returns whether the segment holds any valid
@@ -362,8 +345,8 @@ impl Scanner {
         loop {
             match parse(bytes, at, name) {
                 Parsed::Group(header) => {
-                    self.take(&header, &bytes[at + HEADER..at + HEADER + header.length], name, at)?;
-                    at = (at + HEADER + header.length).next_multiple_of(ALIGNMENT).min(bytes.len());
+                    self.take(&header, generation)?;
+                    at = header.next_offset().min(bytes.len());
                 }
                 Parsed::Unknown => return Err(Untrusted::Unreadable { generation, offset: at as u64 }),
                 Parsed::Bad { is_torn } => {
@@ -388,19 +371,17 @@ impl Scanner {
         self.scan.end
     }
 
-    /// Returns the contents of all segments read.
+    /// Starts the replay, which must be given the same segments.
     #[must_use]
-    pub fn finish(mut self) -> Scan {
-        self.scan.history.link_entries();
-        self.scan
+    pub fn finish(self) -> Replay {
+        Replay::new(self.log, self.scan)
     }
 
-    fn take(&mut self, header: &Header, body: &[u8], name: SegmentName, at: usize) -> Result<(), Untrusted> {
-        let SegmentName { generation, .. } = name;
+    fn take(&mut self, header: &Header<'_>, generation: u64) -> Result<(), Untrusted> {
         if !self.has_entries {
             self.has_entries = true;
             self.scan.end = Lsn(header.first.0.saturating_sub(1));
-            self.scan.history.begin_after(self.scan.end);
+            self.scan.start = self.scan.end;
         }
         let expected = Lsn(self.scan.end.0 + 1);
         if header.first != expected {
@@ -410,40 +391,83 @@ impl Scanner {
             return Err(Untrusted::Hole { generation, expected, found: header.synced });
         }
         self.scan.synced = self.scan.synced.max(header.synced);
-        let unreadable = Untrusted::Unreadable { generation, offset: at as u64 };
-        let mut rest = body;
-        for _ in 0..header.count {
-            let (length, tail) = rest.split_first_chunk::<4>().ok_or(unreadable)?;
-            let (entry, tail) =
-                tail.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or(unreadable)?;
-            let entry = codec::decode(entry).map_err(|_| unreadable)?;
-            self.scan.end = Lsn(self.scan.end.0 + 1);
-            self.scan.history.push_entry(self.scan.end, &entry);
-            self.scan.entries.push((self.scan.end, entry));
-            rest = tail;
-        }
+        header.for_each_entry(generation, |lsn, entry| {
+            self.scan.end = lsn;
+            if entry.starts_with(&CHECKPOINT_TAG)
+                && let Entry::Checkpoint(checkpoint) = codec::decode(entry).ok()?
+            {
+                (self.scan.checkpointed_at, self.scan.checkpoint) = (lsn, checkpoint);
+            }
+            Some(())
+        })?;
         self.scan.tail = Tail::Clean;
-        if rest.is_empty() { Ok(()) } else { Err(unreadable) }
+        Ok(())
     }
 }
 
-struct Header {
-    first: Lsn,
-    synced: Lsn,
-    length: usize,
-    count: u32,
+/// Calls `visit` for each entry after the LSN `after` in a segment that a [`Scanner`] has accepted.
+pub fn read_entries(
+    name: SegmentName,
+    bytes: &[u8],
+    after: Lsn,
+    mut visit: impl FnMut(Lsn, Entry),
+) -> Result<(), Untrusted> {
+    let mut at = 0;
+    while let Parsed::Group(header) = parse(bytes, at, name) {
+        header.for_each_entry(name.generation, |lsn, entry| {
+            if lsn > after {
+                visit(lsn, codec::decode(entry).ok()?);
+            }
+            Some(())
+        })?;
+        at = header.next_offset();
+    }
+    Ok(())
 }
 
-enum Parsed {
+/// A group's header, with its position in the segment and its body.
+struct Header<'a> {
+    offset: usize,
+    first: Lsn,
+    synced: Lsn,
+    count: u32,
+    body: &'a [u8],
+}
+
+impl Header<'_> {
+    fn next_offset(&self) -> usize {
+        (self.offset + HEADER + self.body.len()).next_multiple_of(ALIGNMENT)
+    }
+
+    /// `visit` gets each encoded entry, and returns `None` if it is malformed.
+    fn for_each_entry(
+        &self,
+        generation: u64,
+        mut visit: impl FnMut(Lsn, &[u8]) -> Option<()>,
+    ) -> Result<(), Untrusted> {
+        let rest = (0..self.count).try_fold(self.body, |rest, index| {
+            let (length, rest) = rest.split_first_chunk()?;
+            let (entry, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            visit(Lsn(self.first.0 + u64::from(index)), entry).map(|()| rest)
+        });
+        if rest == Some(&[]) {
+            Ok(())
+        } else {
+            Err(Untrusted::Unreadable { generation, offset: self.offset as u64 })
+        }
+    }
+}
+
+enum Parsed<'a> {
     /// A complete group with valid checksums.
-    Group(Header),
+    Group(Header<'a>),
     /// Not a valid group. `is_torn` is set if the bytes start like a group of this segment.
     Bad { is_torn: bool },
     /// A valid header with an unknown version.
     Unknown,
 }
 
-fn parse(bytes: &[u8], at: usize, name: SegmentName) -> Parsed {
+fn parse(bytes: &[u8], at: usize, name: SegmentName) -> Parsed<'_> {
     let Some(header) = bytes.get(at..at + HEADER) else { return Parsed::Bad { is_torn: false } };
     let number = |at: usize| {
         let mut number = [0; 8];
@@ -463,9 +487,13 @@ fn parse(bytes: &[u8], at: usize, name: SegmentName) -> Parsed {
     }
     let length = half(32) as usize;
     match bytes.get(at + HEADER..at + HEADER + length) {
-        Some(body) if xxh3_64_with_seed(body, name.log.0) == number(40) => {
-            Parsed::Group(Header { first: Lsn(number(16)), synced: Lsn(number(24)), length, count: half(36) })
-        }
+        Some(body) if xxh3_64_with_seed(body, name.log.0) == number(40) => Parsed::Group(Header {
+            offset: at,
+            first: Lsn(number(16)),
+            synced: Lsn(number(24)),
+            count: half(36),
+            body,
+        }),
         _ => Parsed::Bad { is_torn: true },
     }
 }

@@ -115,6 +115,10 @@ impl Memtable {
         self.active.bytes()
     }
 
+    pub(super) fn flush_end(&self) -> Option<Lsn> {
+        self.flush_end
+    }
+
     /// Whether a flush is in progress.
     pub(super) fn is_flushing(&self) -> bool {
         self.flush_end.is_some()

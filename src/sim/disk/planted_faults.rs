@@ -5,7 +5,7 @@ use starling_core::planted::{self, Planted};
 use starling_core::rng::Rng;
 use starling_core::stored_value::StoredValue;
 use starling_protocol::storage::engine::{Engine, FlushBatch};
-use starling_protocol::storage::log::{Scan, Scanner};
+use starling_protocol::storage::log::Scanner;
 use starling_protocol::storage::store::{MemoryStore, Replacement, Store};
 use starling_protocol::storage::sums;
 
@@ -30,23 +30,16 @@ fn lose_record(disk: &mut Disk, rng: &mut Rng) {
     _ = store.replace(&[Replacement::new(slot, key, None)], through);
 }
 
-/// Planted bug: recovery truncates the log at the first corrupt segment. Returns the scan of the rest.
-pub(super) fn truncated_log(disk: &mut Disk) -> Option<Scan> {
-    if !planted::is(Planted::LogCutInTheMiddle) {
-        return None;
+/// Planted bug: recovery truncates the log at the first corrupt segment.
+pub(super) fn truncate_log(disk: &mut Disk) {
+    if planted::is(Planted::LogCutInTheMiddle) {
+        let mut scanner = Scanner::new(disk.log);
+        let sound = disk
+            .segments
+            .iter()
+            .take_while(|segment| scanner.segment(segment.generation, &segment.bytes).is_ok());
+        disk.segments.truncate(sound.count());
     }
-    let mut scanner = Scanner::new(disk.log);
-    let sound = disk.segments.iter().take_while(|segment| {
-        let mut further = scanner.clone();
-        let is_sound = further.segment(segment.generation, &segment.bytes).is_ok();
-        if is_sound {
-            scanner = further;
-        }
-        is_sound
-    });
-    let sound = sound.count();
-    disk.segments.truncate(sound);
-    Some(scanner.finish())
 }
 
 /// Planted bug: a flush merges records with the stored versions instead of replacing them.

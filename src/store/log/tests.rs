@@ -2,7 +2,7 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::log::{Entry, Tail, Untrusted};
+use starling_protocol::storage::log::{Entry, Scan, Tail, Untrusted};
 use starling_protocol::storage::op::MetaKey;
 
 use super::*;
@@ -11,8 +11,8 @@ const LOG: LogId = LogId(9);
 const SEGMENT: u64 = 1 << 20;
 
 fn open(folder: &Path) -> Result<(SegmentedLog, Scan), OpenError> {
-    let (found, scan) = FoundLog::read(folder, LOG, 0)?;
-    Ok((found.resume(SEGMENT).unwrap(), scan))
+    let (found, replay) = FoundLog::read(folder, LOG, 0)?;
+    Ok((found.resume(SEGMENT).unwrap(), replay.scan))
 }
 
 /// Appends one entry of about `bytes` as its own group.
@@ -30,12 +30,12 @@ fn file(folder: &Path, generation: u64) -> PathBuf {
 fn entries_are_recovered_across_segments() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, scan) = open(folder.path()).unwrap();
-    assert_eq!((scan.end, scan.entries.len()), (Lsn(0), 0));
+    assert_eq!((scan.start, scan.end), (Lsn(0), Lsn(0)));
     (1..=9).for_each(|lsn| append(&mut log, lsn, 300_000));
     assert_eq!(log.files(), (3, 0));
     drop(log);
     let (mut log, scan) = open(folder.path()).unwrap();
-    assert_eq!((scan.end, scan.entries.len(), scan.tail), (Lsn(9), 9, Tail::Clean));
+    assert_eq!((scan.start, scan.end, scan.tail), (Lsn(0), Lsn(9), Tail::Clean));
     append(&mut log, 10, 10);
     drop(log);
     assert_eq!(open(folder.path()).unwrap().1.end, Lsn(10));
@@ -68,7 +68,7 @@ fn recycled_segments_never_replay_their_old_entries() {
     assert_eq!(log.files(), (2, 0), "the spare was recycled");
     drop(log);
     let (_, scan) = open(folder.path()).unwrap();
-    assert!(scan.entries.iter().map(|(lsn, _)| lsn.0).eq(10..=13));
+    assert_eq!((scan.start, scan.end), (Lsn(9), Lsn(13)));
 }
 
 #[test]
@@ -177,8 +177,8 @@ fn log_with_a_flipped_byte_or_missing_segment_is_untrusted() {
     let hole = Untrusted::Hole { generation: 2, expected: Lsn(2), found: Lsn(3) };
     assert!(matches!(error, OpenError::Untrusted(reason) if reason == hole), "{error}");
     fs::remove_file(file(folder.path(), 1)).unwrap();
-    let (_, scan) = open(folder.path()).unwrap();
-    assert!(Engine::recover(starling_protocol::storage::store::MemoryStore::default(), scan).is_err());
+    let (_, replay) = FoundLog::read(folder.path(), LOG, 0).unwrap();
+    assert!(Engine::recover(starling_protocol::storage::store::MemoryStore::default(), replay).is_err());
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! request queued behind it. It is better to start late: clients and quorums wait for a slow node, whereas
 //! they skip a node that has not started yet.
 //!
-//! A large store would take too long, and gain little from the cache. Its slots are read by the load threads instead.
+//! It ends when the cache is full, and skips a large store, which would gain little from the cache. The remaining slots are
+//! read by the load threads instead.
 
 use std::time::{Duration, Instant};
 
@@ -32,9 +33,10 @@ impl Disk {
                 "warming up the store for at most {limit:?}"
             );
         }
-        for (done, &slot) in
-            slots.iter().enumerate().take_while(|_| started.elapsed() < limit && !is_interrupted())
-        {
+        for (done, &slot) in slots.iter().enumerate() {
+            if self.engine.is_cache_full() || started.elapsed() >= limit || is_interrupted() {
+                return;
+            }
             if self.progress_logged_at.elapsed() >= PROGRESS_INTERVAL {
                 self.progress_logged_at = Instant::now();
                 tracing::info!(percent = 100 * done / slots.len(), "warming up the store");

@@ -15,6 +15,9 @@ pub(crate) const QUIET_SPAN: Duration = Duration::from_secs(30);
 /// checkpoint. This ensures that the records to replay after a restart fit in memory.
 const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
 
+/// The time to replay small entries depends on their number, not on their size.
+const REPLAY_ENTRIES_MAX: u64 = 1_000_000;
+
 /// The checkpoint interval on a nearly full disk, where deletes must free their space quickly.
 pub(super) const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
@@ -29,13 +32,16 @@ pub(super) struct DiskState {
     /// Whether a compaction needs a checkpoint to delete its segments.
     pub(super) is_compaction_waiting: bool,
     pub(super) memtable_bytes: u64,
+    pub(super) unflushed_entries: u64,
     /// How much unflushed data the free space allows.
     pub(super) deferred_bytes_max: u64,
 }
 
 pub(crate) struct CheckpointSchedule {
-    /// Bytes written to the log since the last checkpoint began.
+    /// The bytes of log that the last checkpoint does not cover.
     pub(crate) logged_bytes: u64,
+    /// How many of them had been logged when the latest flush began.
+    pub(super) flushed_bytes: u64,
     /// When a record was last read or written.
     pub(crate) used_at: Instant,
     /// Whether a record has been read or written since `used_at` was set. This flag lets `used_at` be updated
@@ -61,6 +67,7 @@ impl CheckpointSchedule {
     pub(crate) fn new(now: Instant, entry: Lsn, after_replay: bool) -> CheckpointSchedule {
         CheckpointSchedule {
             logged_bytes: 0,
+            flushed_bytes: 0,
             used_at: now,
             is_used: false,
             last: now,
@@ -76,6 +83,7 @@ impl CheckpointSchedule {
     pub(super) fn is_due(&self, disk: &DiskState, options: &DiskOptions, now: Instant) -> bool {
         let (logged, age) = (self.logged_bytes, now.duration_since(self.last));
         let bounds_replay = logged >= options.checkpoint_bytes
+            || disk.unflushed_entries >= REPLAY_ENTRIES_MAX
             || logged >= FLUSH_CHECKPOINT_BYTES && disk.is_memtable_full
             || age >= options.checkpoint_interval;
         let frees_space = logged >= disk.deferred_bytes_max
@@ -107,7 +115,8 @@ mod tests {
 
     #[test]
     fn each_trigger_needs_all_of_its_conditions_a_change_and_no_checkpoint_in_progress() {
-        let triggers: [&[Change]; 9] = [
+        let triggers: [&[Change]; 10] = [
+            &[|_, disk| disk.unflushed_entries = REPLAY_ENTRIES_MAX],
             &[|schedule, _| schedule.wanted = Some(Lsn(2))],
             &[|schedule, _| schedule.logged_bytes = DiskOptions::default().checkpoint_bytes],
             &[

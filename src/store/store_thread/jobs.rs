@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use starling_protocol::storage::engine::Engine;
 
 use super::StoreJob;
-use super::checkpoint_schedule::{DiskState, FULL_DISK_INTERVAL};
+use super::checkpoint_schedule::{CheckpointSchedule, DiskState, FULL_DISK_INTERVAL};
 use crate::Disk;
 
 /// The maximum number of records per flush batch. Urgent batches are larger, so that they need fewer syncs of
@@ -33,8 +33,8 @@ impl Disk {
             self.checkpoints.used_at = Instant::now();
         }
         if self.is_checkpoint_due() {
-            let last = self.engine.last();
-            if self.engine.flushed_through() >= *self.checkpoints.wanted.get_or_insert(last) {
+            let end = self.engine.flush_end();
+            if self.engine.flushed_through() >= *self.checkpoints.wanted.get_or_insert(end) {
                 return Some(self.checkpoint_job());
             }
         }
@@ -58,6 +58,7 @@ impl Disk {
         if self.is_flush_due() {
             if !self.engine.is_flushing() && self.engine.unflushed_bytes() > 0 {
                 self.invalidate_loads(Engine::is_unflushed);
+                self.checkpoints.flushed_bytes = self.checkpoints.logged_bytes;
             }
             if let Some(flush_batch) = self.engine.take_flush_batch(records_max) {
                 self.checkpoints.is_flushed_since = true;
@@ -108,6 +109,7 @@ impl Disk {
             is_memtable_full: self.is_memtable_full(),
             is_compaction_waiting: self.compaction.awaits_checkpoint(),
             memtable_bytes: self.engine.unflushed_bytes(),
+            unflushed_entries: self.engine.last().0 - self.engine.flushed_through().0,
             deferred_bytes_max: self.space.deferred_bytes_max(&self.options),
         };
         self.checkpoints.is_due(&disk, &self.options, Instant::now())
@@ -182,7 +184,9 @@ impl Disk {
     }
 
     pub(crate) fn checkpoint_job(&mut self) -> StoreJob {
-        self.checkpoints.logged_bytes = 0;
+        let CheckpointSchedule { logged_bytes, flushed_bytes, .. } = &mut self.checkpoints;
+        let unflushed_bytes = *logged_bytes - std::mem::take(flushed_bytes);
+        *logged_bytes = if self.engine.unflushed_bytes() == 0 { 0 } else { unflushed_bytes };
         self.checkpoints.last = Instant::now();
         self.checkpoints.after_replay &= !self.engine.is_replayed();
         (self.checkpoints.wanted, self.checkpoints.is_flushed_since) = (None, false);

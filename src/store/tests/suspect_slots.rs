@@ -345,7 +345,21 @@ fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
     let folder = tempfile::tempdir().unwrap();
     let identity = LogId(9);
     let log = folder.path().join("log");
-    let scan = |folder: &Path| FoundLog::read(folder, identity, 0).map(|(_, scan)| scan);
+    // Checks the records that the log replays, and returns its end.
+    let scan = |folder: &Path| {
+        let engine = Engine::recover(
+            starling_protocol::storage::store::MemoryStore::default(),
+            FoundLog::read(folder, identity, 0)?.1,
+        )
+        .unwrap();
+        let is_intact = |number: &u64| {
+            let key = key(*number);
+            engine.peek(Slot::of_key(&key), &key)
+                == Ok(Some(StoredValue::encode(&key, &record(*number, b"a value"))))
+        };
+        assert!((1..=30).filter(is_intact).eq(1..=engine.last().0));
+        Ok(engine.last())
+    };
     for run in 0..3_u64 {
         // Leave the log unclosed, so that only the next start writes an end marker.
         let mut segments = FoundLog::read(&log, identity, 0).unwrap().0.resume(1 << 20).unwrap();
@@ -375,14 +389,10 @@ fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
             match scan(&log) {
                 Err(OpenError::Untrusted(_)) => refused += 1,
                 Err(error) => panic!("{error}"),
-                Ok(found) if found.end == good.end => {
-                    assert_eq!(found.entries, good.entries);
-                    padding += 1;
-                }
-                Ok(found) => {
+                Ok(end) if end == good => padding += 1,
+                Ok(end) => {
                     assert_eq!(number, segments.len() - 1, "byte {at} of {}", path.display());
-                    assert_eq!(found.entries, good.entries[..found.entries.len()]);
-                    cut_at.insert(found.end);
+                    cut_at.insert(end);
                     cut += 1;
                 }
             }

@@ -61,10 +61,9 @@ impl<S: Store> Engine<S> {
             return Ok(None);
         }
         planted!(LostAsAbsent => return Ok(None));
-        // Eviction leaves a little room even in a full cache.
-        let is_cache_warm = self.cache.bytes() >= self.cache_bytes_max() / 10 * 9;
-        let warms_cache =
-            self.is_warming_up && !is_cache_warm && self.sums.get(slot).count <= WARMED_SLOT_RECORDS_MAX;
+        let warms_cache = self.is_warming_up
+            && !self.is_cache_full()
+            && self.sums.get(slot).count <= WARMED_SLOT_RECORDS_MAX;
         let corruption =
             self.find_corruption(slot, if warms_cache { Depth::Values } else { Depth::Hashes })?;
         if corruption.is_some() {
@@ -76,6 +75,12 @@ impl<S: Store> Engine<S> {
     /// Reports that these slots need no [`verify`](Engine::verify), because the caller has checked them.
     pub fn mark_verified(&mut self, slots: impl Iterator<Item = Slot>) {
         self.verified.extend(slots);
+    }
+
+    #[must_use]
+    pub fn is_cache_full(&self) -> bool {
+        // Eviction leaves a little room even in a full cache.
+        self.cache.bytes() >= self.cache_bytes_max() / 10 * 9
     }
 
     /// From now on, [`verify`](Engine::verify) reads no values, because requests would wait for them.

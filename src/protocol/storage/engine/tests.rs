@@ -8,7 +8,7 @@ use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::rng::Rng;
 use starling_core::time::{Timestamp, WallTime};
 
-use super::super::log::{LogId, Scanner, SegmentName};
+use super::super::log::{LogId, Scanner, SegmentName, read_entries};
 use super::super::op::Ticket;
 use super::super::store::contract::{put, record, slot};
 use super::super::store::{MemoryStore, Replacement, sums_of};
@@ -364,21 +364,16 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
     let before = entries.len();
     assert_eq!(drop_corrupt(&mut engine).1, 2);
     update(&mut engine, b"a", put(9, Some(b"w")));
-    // Truncate the scan entry by entry, as if each entry were in its own group.
-    let mut scanner = Scanner::new(LOG);
+    // Truncate the log entry by entry, as if each entry were in its own group.
     write(&mut engine, &mut entries);
-    scanner.segment(1, &entries.concat()).unwrap();
-    let scan = scanner.finish();
+    let (name, mut logged) = (SegmentName { log: LOG, generation: 1 }, Vec::new());
+    read_entries(name, &entries.concat(), Lsn(0), |_, entry| logged.push(entry)).unwrap();
     let sums = engine.sums().get(slot(1));
     let (mut whole, mut doubtful) = (0, 0);
-    for kept in before..=scan.entries.len() {
-        let cut = Scan {
-            history: Default::default(),
-            entries: scan.entries[..kept].to_vec(),
-            end: Lsn(kept as u64),
-            synced: Lsn(0),
-            tail: scan.tail,
-        };
+    for kept in before..=logged.len() {
+        let mut group = Group::new(Lsn(1));
+        logged[..kept].iter().for_each(|entry| _ = group.push(entry));
+        let cut = Replay::of(LOG, [(1, &group.finish(name)[..])].into_iter()).unwrap();
         let mut again = Engine::recover(corrupt.clone(), cut).unwrap();
         flush_batch(&mut again);
         if is_right(&again) {
@@ -390,7 +385,7 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
             flush_batch(&mut again);
             assert!(is_right(&again));
         }
-        if kept == scan.entries.len() {
+        if kept == logged.len() {
             assert_eq!(again.sums().get(slot(1)), sums);
         }
     }

@@ -51,7 +51,13 @@ fn scan(segments: &[(u64, &[u8])]) -> Result<Scan, Untrusted> {
     for (generation, bytes) in segments {
         scanner.segment(*generation, bytes)?;
     }
-    Ok(scanner.finish())
+    Ok(scanner.finish().scan)
+}
+
+fn read(generation: u64, bytes: &[u8]) -> Vec<(Lsn, Entry)> {
+    let mut entries = Vec::new();
+    read_entries(segment(generation), bytes, Lsn(0), |lsn, entry| entries.push((lsn, entry))).unwrap();
+    entries
 }
 
 /// Regenerate the golden file with `STARLING_BLESS=1 cargo test` and review the diff.
@@ -74,7 +80,8 @@ fn the_bytes_of_a_group_match_the_pinned_format() {
         std::fs::write(path, &dump).unwrap();
     }
     assert_eq!(dump, std::fs::read_to_string(path).unwrap());
-    assert_eq!(scan(&[(3, &bytes)]).unwrap().entries.len(), 5);
+    assert_eq!(scan(&[(3, &bytes)]).unwrap().checkpointed_at, Lsn(43));
+    assert_eq!(read(3, &bytes), Vec::from_iter((41..).map(Lsn).zip(entries())));
 }
 
 #[test]
@@ -83,9 +90,8 @@ fn written_entries_are_read_back() {
     bytes.extend([0; 4_096]);
     let found = scan(&[(1, &bytes)]).unwrap();
     assert_eq!((found.end, found.tail), (Lsn(7), Tail::Clean));
-    let read: Vec<Entry> = found.entries.iter().map(|(_, entry)| entry.clone()).collect();
-    assert_eq!(read[..4], entries()[..4]);
-    assert!(found.entries.iter().map(|(lsn, _)| lsn.0).eq(1..=7));
+    assert!(read(1, &bytes).into_iter().take(4).eq((1..=4).map(Lsn).zip(entries())));
+    assert!(read(1, &bytes).iter().map(|(lsn, _)| lsn.0).eq(1..=7));
 }
 
 #[test]
@@ -120,7 +126,7 @@ fn stale_bytes_of_recycled_segment_are_ignored() {
     let mut recycled = stale;
     recycled[..fresh.len()].copy_from_slice(&fresh);
     let found = scan(&[(7, &recycled)]).unwrap();
-    assert_eq!((found.end, found.entries.len()), (Lsn(31), 2));
+    assert_eq!((found.start, found.end), (Lsn(29), Lsn(31)));
     let mut another_log = Scanner::new(LogId(1));
     assert_eq!(another_log.segment(7, &recycled), Ok(false));
 }

@@ -231,13 +231,8 @@ impl World {
         }
     }
 
-    fn scan(&self) -> Scan {
-        let mut scanner = Scanner::new(LOG);
-        for (generation, bytes, _) in &self.segments {
-            scanner.segment(*generation, bytes).unwrap();
-            scanner.coalesce();
-        }
-        scanner.finish()
+    fn replay(&self) -> Replay {
+        Replay::of(LOG, self.segments.iter().map(|(generation, bytes, _)| (*generation, &bytes[..]))).unwrap()
     }
 
     fn crash(&mut self) {
@@ -254,13 +249,13 @@ impl World {
         }
         self.batch_in_flight = None;
         self.checkpoint = None;
-        let scan = self.scan();
-        let end = scan.end;
+        let replay = self.replay();
+        let end = replay.scan.end;
         assert!(end >= synced, "synced entries are gone: {synced:?} {end:?}");
         let mut store = std::mem::replace(&mut self.engine, fresh()).into_store();
         let share = *self.rng.pick(&[0, 200, 900, 1_000]).unwrap();
         store.crash(|| self.rng.chance(share));
-        self.engine = Engine::recover(store, scan).unwrap();
+        self.engine = Engine::recover(store, replay).unwrap();
         self.engine.set_memory(self.rng.below(MEMORY_BYTES_MAX));
         self.segments.last_mut().unwrap().2 = end;
         self.roll();
@@ -394,12 +389,14 @@ fn detects_planted_cache_that_keeps_removed_records() {
 }
 
 #[test]
-fn log_scan_coalesces_a_hot_key_to_its_first_and_last_entries() {
+fn replay_that_misses_entries_is_untrusted() {
     let mut world = World::new(1);
-    (1..=9).for_each(|number| world.submit(put(number, Some(b"v")), 0));
+    world.submit(put(1, Some(b"v")), 0);
     world.sync(usize::MAX);
-    assert!(world.scan().entries.iter().map(|(lsn, _)| lsn.0).eq([1, 9]));
-    world.crash();
+    let mut scanner = Scanner::new(LOG);
+    world.segments.iter().for_each(|(generation, bytes, _)| _ = scanner.segment(*generation, bytes).unwrap());
+    let changed = Untrusted::Changed { after: Lsn(0) };
+    assert_eq!(Engine::recover(MemoryStore::default(), scanner.finish()).unwrap_err(), changed.into());
 }
 
 #[test]
@@ -412,14 +409,14 @@ fn store_behind_checkpoint_or_ahead_of_log_is_untrusted() {
     world.checkpoint();
     world.sync(usize::MAX);
     let behind = Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water: Lsn(1) };
-    let scan = world.scan();
-    assert_eq!(Engine::recover(MemoryStore::default(), scan).unwrap_err(), behind.into());
+    let replay = world.replay();
+    assert_eq!(Engine::recover(MemoryStore::default(), replay).unwrap_err(), behind.into());
     let ahead = Untrusted::LogBehindStore { end: Lsn(0), flushed: Lsn(1) };
     assert_eq!(Engine::recover(store, Scanner::new(LOG).finish()).unwrap_err(), ahead.into());
     world.submit(put(2, Some(b"v")), 1);
     world.sync(usize::MAX);
-    let mut scan = world.scan();
-    scan.entries.retain(|(lsn, _)| *lsn > Lsn(2));
+    let mut replay = world.replay();
+    (replay.scan.start, replay.scan.checkpoint) = (Lsn(2), Checkpoint::default());
     let beheaded = Untrusted::Beheaded { first: Lsn(3), needed: Lsn(1) };
-    assert_eq!(Engine::recover(MemoryStore::default(), scan).unwrap_err(), beheaded.into());
+    assert_eq!(Engine::recover(MemoryStore::default(), replay).unwrap_err(), beheaded.into());
 }
