@@ -223,7 +223,7 @@ pub enum SyncWaiter {
     /// A coordinator waits for a `Hinted`.
     Hinted { to: NodeId, request: RequestId },
     /// A hint was removed; see [`DiskPurpose::RemoveHint`].
-    RemoveHint(Bytes),
+    RemoveHint(Bytes, Lsn),
 }
 
 /// Disk requests in flight, and waiters for log positions that are not yet synced. The last synced position

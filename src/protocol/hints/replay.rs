@@ -90,7 +90,9 @@ fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
             env.store.replays.remove(&request);
         }
     }
-    if hint.retry_at > now || matches!(hint.delivery, Delivery::Reading | Delivery::Removing) {
+    if hint.retry_at > now
+        || matches!(hint.delivery, Delivery::Reading | Delivery::Removing | Delivery::Removed(_))
+    {
         return false;
     }
     let is_deliverable =
@@ -197,17 +199,14 @@ pub(super) fn remove_from_disk(hint_key: &HintKey, hash: RecordHash, env: &mut H
 
 /// Handles the result of removing a hint. The disk keeps the record if it has changed since it was sent.
 pub fn on_removed(key: Bytes, lsn: Lsn, is_gone: bool, env: &mut HintsEnv<'_>) {
-    if is_gone {
-        if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::RemoveHint(key)) {
-            store::on_durable(waiter, env);
-        }
-        return;
-    }
-    let hint_key = (Slot::of_key(&key), key);
-    if let Some(hint) = env.store.hints.get_mut(&hint_key)
-        && hint.delivery == Delivery::Removing
-    {
+    let hint = env.store.hints.get_mut(&(Slot::of_key(&key), key.clone()));
+    let Some(hint) = hint.filter(|hint| hint.delivery == Delivery::Removing) else { return };
+    if !is_gone {
         hint.delivery = Delivery::Idle;
-        hint.acked_by.clear();
+        return hint.acked_by.clear();
+    }
+    hint.delivery = Delivery::Removed(lsn);
+    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::RemoveHint(key, lsn)) {
+        store::on_durable(waiter, env);
     }
 }

@@ -109,6 +109,8 @@ pub(super) enum Delivery {
     Sent { request: RequestId, hash: RecordHash },
     /// Removing the record from disk.
     Removing,
+    /// The record is gone once the log is synced up to this LSN.
+    Removed(Lsn),
 }
 
 impl HintStore {
@@ -403,10 +405,10 @@ pub fn on_durable(waiter: SyncWaiter, env: &mut HintsEnv<'_>) {
             let progress = env.node.log_progress;
             env.node.send(to, PeerMessage::Hinted { request, progress });
         }
-        SyncWaiter::RemoveHint(key) => {
+        SyncWaiter::RemoveHint(key, lsn) => {
             let hint_key = (Slot::of_key(&key), key);
-            // A new hint of the key may have been stored before the removal of the old one was synced.
-            if env.store.hints.get(&hint_key).is_some_and(|hint| hint.delivery == Delivery::Removing) {
+            // A new hint of the key may have been stored, and even removed, before the removal of the old one was synced.
+            if env.store.hints.get(&hint_key).is_some_and(|hint| hint.delivery == Delivery::Removed(lsn)) {
                 env.store.remove(&hint_key);
                 env.store.counts.delivered += 1;
             }

@@ -320,7 +320,7 @@ impl Node {
                 self.handoff.holders.confirm(slot, holder);
                 self.notify_operation(now, request, Event::HintHolderAdded(holder), out);
             }
-            SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(_) => {
+            SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(..) => {
                 if let Some(mut env) = self.hinted_handoff(now, out) {
                     store::on_durable(waiter, &mut env);
                 }

@@ -31,7 +31,10 @@ impl Harness {
 
     /// Syncs the log.
     pub(crate) fn sync_disk(&mut self) -> Vec<Output> {
-        let through = self.log_end;
+        self.sync_disk_through(self.log_end)
+    }
+
+    pub(crate) fn sync_disk_through(&mut self, through: Lsn) -> Vec<Output> {
         self.on_disk_reply(DiskReply::Durable { through })
     }
 
@@ -262,7 +265,7 @@ impl Harness {
                         coordinator.handle(request, Event::HintHolderAdded(holder), env);
                     })
                 }
-                SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(_) => {
+                SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(..) => {
                     self.with_hints_env(|env| store::on_durable(waiter, env))
                 }
                 SyncWaiter::OwnWrite(request) => {

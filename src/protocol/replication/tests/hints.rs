@@ -233,6 +233,27 @@ fn hint_is_removed_only_after_every_replica_has_it_on_disk() {
 }
 
 #[test]
+fn hint_that_is_stored_and_removed_twice_is_tracked_until_its_last_removal_is_durable() {
+    let mut harness = hint_holder();
+    harness.peers.unreachable.clear();
+    let removals = [3, 4].map(|request| {
+        harness.receive(B, hint(&harness, request, &written(7, Some("v1"))));
+        harness.run_disk();
+        for (replica, request, ..) in run_replay(&mut harness, REPLAY_EVERY * request as u32) {
+            acknowledge(&mut harness, replica, request);
+        }
+        harness.run_disk();
+        assert!(harness.records.is_empty());
+        harness.log_end
+    });
+    let tracked = removals.map(|lsn| {
+        harness.sync_disk_through(lsn);
+        harness.hints.len()
+    });
+    assert_eq!(tracked, [1, 0]);
+}
+
+#[test]
 fn replay_backoff_doubles_up_to_32_s() {
     let mut harness = hint_holder();
     harness.peers.unreachable = vec![B, C];
