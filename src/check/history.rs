@@ -146,6 +146,8 @@ pub struct History {
     pub leases_owed: u32,
     /// Each time that all clocks jumped, and when the last node had followed them.
     pub time_steps: Vec<(Moment, Moment)>,
+    /// The periods in which a virtual machine was paused, in order of their starts.
+    pub vm_pauses: Vec<(Moment, Moment)>,
     /// The periods in which a node on a resumed virtual machine had not yet made up for the time that it lost.
     pub lost_time: Vec<(NodeId, Moment, Moment)>,
     /// The periods in which such a node shared these slots with a replica that did not know the time, and so could

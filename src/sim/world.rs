@@ -343,9 +343,12 @@ impl World {
             Fault::Pause { host, span } => {
                 cluster.hosts.of_machine(host).into_iter().for_each(|host| cluster.pause(host, span))
             }
-            Fault::VmPause { span, is_corrected } => {
-                clock_faults::pause_virtual_machine(cluster, span, is_corrected)
-            }
+            Fault::VmPause { span, is_corrected } => clock_faults::pause_virtual_machine(
+                cluster,
+                &mut self.clients.workload.history(),
+                span,
+                is_corrected,
+            ),
             Fault::Cut { shape, links, span } => nemesis::partition(cluster, &shape, links, span),
             Fault::Clog { link, delay, span } => nemesis::clog(cluster, link, delay, span),
             Fault::Jump { host, by_ms } => clock_faults::jump(cluster, host, by_ms),

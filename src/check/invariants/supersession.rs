@@ -169,6 +169,14 @@ impl<'a> Writes<'a> {
             && before(until) <= before(outlived)
     }
 
+    /// When a virtual machine that is paused at `time` resumes. Its clocks do not show how long a request has waited.
+    fn end_of_pauses(&self, time: Moment) -> Moment {
+        self.history
+            .vm_pauses
+            .iter()
+            .fold(time, |end, (from, to)| if *from <= end { end.max(*to) } else { end })
+    }
+
     /// Whether a delete without a context may have removed this write.
     fn may_be_deleted_blindly(&self, id: WriteId, until: Moment) -> bool {
         let Some(swept) = self.get(id) else { return false };
@@ -187,7 +195,8 @@ impl<'a> Writes<'a> {
                 ended if delete.is_committed() && is_over => ended,
                 ended if !self.history.allows(Exemption::LateDelete) => ended,
                 Moment::NEVER => Moment::NEVER,
-                ended => ended + OPERATION_LIFETIME + CLOCKS_DIFFER_MAX,
+                ended if delete.is_committed() => ended + OPERATION_LIFETIME + CLOCKS_DIFFER_MAX,
+                ended => self.end_of_pauses(ended) + OPERATION_LIFETIME + CLOCKS_DIFFER_MAX,
             };
             swept.operation.invoked < ended
         })
