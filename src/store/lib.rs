@@ -524,7 +524,7 @@ impl Disk {
     }
 
     fn check_space(&mut self) {
-        self.space.check(&self.directory.path, &self.options);
+        self.space.check(&self.directory.path, self.engine.unflushed_bytes(), &self.options);
     }
 
     fn check_stall(&mut self) -> Result<(), Poisoned> {

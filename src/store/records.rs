@@ -85,12 +85,12 @@ impl SledStore {
         let generation = database.metadata(INDEX_GENERATION_KEY)?;
         let generation = generation.and_then(|bytes| Some(u64::from_be_bytes(*bytes.first_chunk()?)));
         let index = KeyIndex::open(&folder.with_file_name(key_index::FOLDER), generation)?;
-        Ok(SledStore::new(database, values, index.into()))
+        Ok(SledStore::new(Headers::new(database), values, index.into()))
     }
 
-    pub(crate) fn new(database: Database, values: ValueLog, index: Arc<KeyIndex>) -> SledStore {
-        let (database, values) = (Arc::new(database), Arc::new(values));
-        let headers = Arc::new(Headers::new(Arc::clone(&database)));
+    pub(crate) fn new(headers: Headers, values: ValueLog, index: Arc<KeyIndex>) -> SledStore {
+        let (database, headers, values) =
+            (Arc::clone(&headers.database), Arc::new(headers), Arc::new(values));
         let (recent_reads, loaded, loaded_slot, has_read) = Default::default();
         SledStore { database, headers, values, index, recent_reads, loaded, loaded_slot, has_read }
     }

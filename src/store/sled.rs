@@ -19,7 +19,6 @@ pub(crate) mod durability;
 pub(crate) mod files;
 
 use std::fs::{self, File};
-use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -172,6 +171,15 @@ impl Database {
         })
     }
 
+    /// Adds blocks, in order, to a database that is not in use yet.
+    ///
+    /// sled rewrites a page each time that it splits, which would leave as much garbage as data. So the keys go in first,
+    /// without their blocks.
+    pub(super) fn append_blocks(&self, blocks: &[(Vec<u8>, Vec<u8>)]) -> Result<(), StoreError> {
+        blocks.iter().try_for_each(|(key, _)| self.call(|db| db.insert(key, &[]).map(drop)))?;
+        blocks.iter().try_for_each(|(key, block)| self.call(|db| db.insert(key, &*compress(block)).map(drop)))
+    }
+
     /// The number of blocks that have been written or removed.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::SeqCst)
@@ -185,26 +193,6 @@ impl Database {
     /// The key of the last block.
     pub(super) fn last_key(&self) -> Result<Option<Bytes>, StoreError> {
         self.call(|db| Ok(db.get_lt(BLOCKS_END)?.map(|(key, _)| Bytes::from_owner(key))))
-    }
-
-    /// Copies about `bytes` of the blocks after the key `after` to another database. Returns the key of the
-    /// last block copied, or `None` at the end. This database must not be written meanwhile.
-    pub(super) fn copy_blocks(
-        &self,
-        after: &[u8],
-        bytes: usize,
-        to: &Database,
-    ) -> Result<Option<Bytes>, StoreError> {
-        let range = (Bound::Excluded(after), Bound::Excluded(BLOCKS_END));
-        let (mut blocks, mut copied) = (self.call(|db| Ok(db.range::<&[u8], _>(range)))?, 0);
-        while let Some((key, block)) = self.call(|_| blocks.next().transpose())? {
-            copied += key.len() + block.len();
-            to.call(|db| db.insert(&key, block))?;
-            if copied >= bytes {
-                return Ok(Some(Bytes::from_owner(key)));
-            }
-        }
-        Ok(None)
     }
 
     /// Stores a value from the files of another database, unless it is not a valid block.

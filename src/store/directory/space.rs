@@ -15,6 +15,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How many bytes of free disk space are needed for each byte that has not been flushed to the store yet.
 const FLUSH_SPACE_FACTOR: u64 = 8;
 
+/// How many bytes of disk space a byte of the memtable usually takes once it is flushed.
+const MEMTABLE_SPACE_FACTOR: u64 = 2;
+
 /// This much unflushed data is always allowed, because flushing it fits in the disk space that the free-space
 /// floor reserves.
 const DEFERRED_BYTES_MIN: u64 = 16 << 20;
@@ -45,7 +48,7 @@ impl FreeSpace {
     }
 
     /// Queries the free space. Logs when the node starts refusing writes and when it accepts them again.
-    pub(crate) fn check(&mut self, data: &Path, options: &DiskOptions) {
+    pub(crate) fn check(&mut self, data: &Path, memtable_bytes: u64, options: &DiskOptions) {
         self.checked_at = Instant::now();
         let space = match os::available(data) {
             Ok(space) => space,
@@ -54,7 +57,10 @@ impl FreeSpace {
         };
         self.free_bytes = space.bytes;
         self.free_inodes = space.inodes;
-        let (free_bytes, floor_bytes) = (self.free_bytes, options.free_space_floor);
+        // Otherwise the last flush would end far below the floor, and deletes would have to make up for that first.
+        let promised_bytes = MEMTABLE_SPACE_FACTOR * memtable_bytes.min(DEFERRED_BYTES_MIN);
+        let (free_bytes, floor_bytes) =
+            (self.free_bytes.saturating_sub(promised_bytes), options.free_space_floor);
         let refusal = if free_bytes < floor_bytes {
             Some(Refusal::DiskFull { free_bytes, floor_bytes })
         } else {

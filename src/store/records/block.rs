@@ -50,6 +50,11 @@ pub(super) fn fitting(entries: &[Entry]) -> usize {
     entries.iter().take(ENTRIES_MAX).enumerate().take_while(fits).count()
 }
 
+/// Divides entries into blocks.
+pub(super) fn split(mut rest: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+    std::iter::from_fn(move || rest.split_off(..fitting(rest)).filter(|entries| !entries.is_empty()))
+}
+
 pub(super) fn encode(entries: &[Entry]) -> Vec<u8> {
     let mut block = Vec::with_capacity(1 + entries.iter().map(Entry::encoded_len).sum::<usize>());
     block.put_u8(TAG);

@@ -31,7 +31,7 @@ pub(super) type Sorted = Vec<Entry>;
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Headers {
-    database: Arc<Database>,
+    pub(crate) database: Arc<Database>,
     slots: Vec<SlotState>,
     recent_scans: Mutex<VecDeque<Arc<Sorted>>>,
 }
@@ -49,9 +49,9 @@ struct SlotState {
 pub(crate) struct SlotVersion(Slot, Arc<SlotLog>);
 
 impl Headers {
-    pub(super) fn new(database: Arc<Database>) -> Headers {
+    pub(crate) fn new(database: Database) -> Headers {
         Headers {
-            database,
+            database: database.into(),
             slots: Slot::all().map(|_| SlotState::default()).collect(),
             recent_scans: Mutex::default(),
         }
@@ -117,6 +117,30 @@ impl Headers {
         let replaced = log.apply(&self.blocks(slot), changes, 40 + u64::from(slot.get() % 61))?;
         *lock(&self.state(slot).log) = Some(log.into());
         Ok(replaced)
+    }
+
+    /// Copies the live entries of whole slots, from `first` until they exceed `bytes`, to a database that has only earlier
+    /// slots. Returns the next slot, if there is one.
+    pub(crate) fn copy_slots(
+        &self,
+        first: Slot,
+        bytes: usize,
+        to: &Headers,
+    ) -> Result<Option<Slot>, StoreError> {
+        let (mut slots, mut blocks, mut copied) = ((first.get()..SLOTS).flat_map(Slot::new), Vec::new(), 0);
+        while copied < bytes
+            && let Some(slot) = slots.next()
+        {
+            let (live, SlotVersion(_, log)) = self.sorted(slot)?;
+            let copy = log.write_copy(live.to_vec(), |number, entries| {
+                let block = block::encode(entries);
+                copied += block.len();
+                blocks.push((block_key(slot, number), block));
+                Ok(())
+            })?;
+            *lock(&to.state(slot).log) = Some(copy.into());
+        }
+        to.database.append_blocks(&blocks).map(|()| slots.next())
     }
 
     /// Calls `visit` for each key of a slot after `after`, in order, until it returns false.

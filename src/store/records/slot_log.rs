@@ -214,7 +214,8 @@ impl SlotLog {
         if self.blocks.len() > 1 && 100 * dead > dead_percent_max * self.sum.count {
             self.rewrite(stored, changes)?;
         } else if !changes.is_empty() && !self.add_to_last_block(stored, &changes)? {
-            self.append(stored, self.next_number(), &changes)?;
+            block::split(&changes)
+                .try_for_each(|entries| self.write_block(stored, self.next_number(), entries))?;
         }
         Ok(replaced)
     }
@@ -260,25 +261,25 @@ impl SlotLog {
         for block in self.blocks.iter().filter(|block| block.live_count() > 0) {
             live.extend(block.live(stored.read(block.number)?));
         }
-        // Keys that expire together then share blocks, so GC reads few of them.
-        live.sort_by_cached_key(due_time);
-        let first = self.next_number();
-        let old = std::mem::replace(self, SlotLog { sum: self.sum, ..SlotLog::default() });
-        self.append(stored, first, &live)?;
+        let old =
+            std::mem::replace(self, self.write_copy(live, |number, entries| stored.write(number, entries))?);
         old.blocks.iter().try_for_each(|block| stored.write(block.number, &[]))
     }
 
-    fn append(
-        &mut self,
-        stored: &impl Blocks,
-        mut number: u64,
-        mut rest: &[Entry],
-    ) -> Result<(), StoreError> {
-        while let (entries @ [_, ..], later) = rest.split_at(block::fitting(rest)) {
-            self.write_block(stored, number, entries)?;
-            (number, rest) = (number + 1, later);
+    /// Writes this log's live entries to new blocks, and returns the log of those.
+    pub(super) fn write_copy(
+        &self,
+        mut live: Vec<Entry>,
+        mut write: impl FnMut(u64, &[Entry]) -> Result<(), StoreError>,
+    ) -> Result<SlotLog, StoreError> {
+        // Keys that expire together then share blocks, so GC reads few of them.
+        live.sort_by_cached_key(due_time);
+        let mut copy = SlotLog { sum: self.sum, ..SlotLog::default() };
+        for (number, entries) in (self.next_number()..).zip(block::split(&live)) {
+            copy.push_summary(number, entries, |_| true);
+            write(number, entries)?;
         }
-        Ok(())
+        Ok(copy)
     }
 
     fn next_number(&self) -> u64 {

@@ -116,3 +116,27 @@ fn block_that_sled_has_lost_is_corruption_and_not_absence() {
         assert!(result.is_err() && store.database.is_corrupt());
     }
 }
+
+#[test]
+fn copy_of_a_slot_has_only_its_live_entries() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [mut source, copy] = folders.each_ref().map(|folder| open(folder.path()));
+    source.replace(&Vec::from_iter((0..100).map(|key| replacement(&[key]))), Lsn(1)).unwrap();
+    source
+        .replace(
+            &Vec::from_iter((0..10).map(|key| Replacement::new(slot(1), vec![key].into(), None))),
+            Lsn(2),
+        )
+        .unwrap();
+    assert_eq!(source.headers.copy_slots(slot(0), 1, &copy.headers), Ok(Some(slot(2))));
+    let stored_entries = |store: &SledStore| {
+        let mut entries = 0;
+        store
+            .database
+            .scan(&[], |_, block| block::decode(block).map(|block| entries += block.len()).map(|()| true))
+            .unwrap();
+        entries
+    };
+    assert_eq!([&source, &copy].map(stored_entries), [110, 90]);
+    assert_eq!(copy.hash(slot(1), &[10]), source.hash(slot(1), &[10]));
+}

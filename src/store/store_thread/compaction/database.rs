@@ -1,7 +1,7 @@
-//! Shrinks sled's file by copying its blocks to a new store. sled reuses the space of deleted keys, but
+//! Shrinks sled's file by copying the live headers to a new store. sled reuses the space of deleted keys, but
 //! rarely returns it to the file system.
 //!
-//! 1. Copy the blocks, while new writes wait in the memtable. A flush makes the copy outdated and ends the
+//! 1. Copy the slots, while new writes wait in the memtable. A flush makes the copy outdated and ends the
 //!    attempt.
 //! 2. Hard-link the value log into the new store, sync it, and make it the current one.
 //! 3. Once requests use the new store, delete the old one.
@@ -13,12 +13,13 @@
 use std::error::Error;
 use std::fs::File;
 
-use bytes::Bytes;
+use starling_core::ring::slot::Slot;
 use starling_protocol::storage::store::{Store, StoreError};
 
 use super::{Progress, STEP_BYTES};
 use crate::DiskOptions;
 use crate::directory::stores::{StoreNumber, Stores};
+use crate::records::headers::Headers;
 use crate::records::value_log::{self, ValueLog};
 use crate::records::{APPLIED_LSN_KEY, INDEX_GENERATION_KEY, SLED_SEGMENT_BYTES, SledStore, open_value_log};
 use crate::sled::Database;
@@ -42,11 +43,11 @@ enum State {
 
 struct PartialCopy {
     number: StoreNumber,
-    database: Database,
+    headers: Headers,
     /// The [version](Database::version) of the database that is being copied.
     source_version: u64,
-    /// The key of the last block copied.
-    cursor: Bytes,
+    /// The next slot to copy.
+    cursor: Slot,
 }
 
 impl DatabaseCompactor {
@@ -75,7 +76,8 @@ impl DatabaseCompactor {
                 return Ok(Progress::Outdated);
             }
             Some(State::Copying(copy))
-                if room < needed.saturating_sub(copy.database.disk_bytes()).max(SLED_SEGMENT_BYTES) =>
+                if room
+                    < needed.saturating_sub(copy.headers.database.disk_bytes()).max(SLED_SEGMENT_BYTES) =>
             {
                 self.discard(copy);
                 return Ok(Progress::OutOfSpace);
@@ -95,7 +97,12 @@ impl DatabaseCompactor {
         let database =
             Database::open(&self.stores.folder(number), SLED_SEGMENT_BYTES, self.options.page_cache_bytes())
                 .inspect_err(|_| _ = self.stores.remove(number))?;
-        Ok(PartialCopy { number, database, source_version: source.database.version(), cursor: Bytes::new() })
+        Ok(PartialCopy {
+            number,
+            headers: Headers::new(database),
+            source_version: source.database.version(),
+            cursor: Slot::default(),
+        })
     }
 
     fn continue_copy(
@@ -113,7 +120,7 @@ impl DatabaseCompactor {
                 let failed = |error| StoreError(format!("cannot switch to the compacted store: {error}"));
                 self.stores.set_current(copy.number).map_err(failed)?;
                 let old_store =
-                    std::mem::replace(store, SledStore::new(copy.database, values, store.index.clone()));
+                    std::mem::replace(store, SledStore::new(copy.headers, values, store.index.clone()));
                 self.state =
                     Some(State::Switched(std::mem::replace(&mut self.current, copy.number), old_store));
                 Ok(Progress::Continues(0))
@@ -126,28 +133,28 @@ impl DatabaseCompactor {
         }
     }
 
-    /// Copies some blocks. Once the new store is complete and durable, returns its value log.
+    /// Copies some slots. Once the new store is complete and durable, returns its value log.
     fn write_copy(
         &self,
         copy: &mut PartialCopy,
         source: &SledStore,
     ) -> Result<Option<ValueLog>, Box<dyn Error>> {
-        if let Some(cursor) = source.database.copy_blocks(&copy.cursor, STEP_BYTES, &copy.database)? {
-            copy.cursor = cursor;
+        if let Some(next) = source.headers.copy_slots(copy.cursor, STEP_BYTES, &copy.headers)? {
+            copy.cursor = next;
             return Ok(None);
         }
         let folder = self.stores.folder(copy.number);
         value_log::link(&self.stores.folder(self.current), &folder)?;
         let values = open_value_log(&folder, &self.options)?;
         let generation = source.database.metadata(INDEX_GENERATION_KEY)?;
-        copy.database.set_metadata(INDEX_GENERATION_KEY, generation.as_deref())?;
-        copy.database.set_position(APPLIED_LSN_KEY, source.through()?)?;
-        copy.database.sync()?;
+        copy.headers.database.set_metadata(INDEX_GENERATION_KEY, generation.as_deref())?;
+        copy.headers.database.set_position(APPLIED_LSN_KEY, source.through()?)?;
+        copy.headers.database.sync()?;
         Ok(Some(values))
     }
 
-    fn discard(&self, PartialCopy { number, database, .. }: PartialCopy) {
-        drop(database);
+    fn discard(&self, PartialCopy { number, headers, .. }: PartialCopy) {
+        drop(headers);
         // A database that has failed is never closed, so deleting its file would not free the space.
         let _ = File::create(self.stores.folder(number).join("db"));
         self.stores.remove(number);
