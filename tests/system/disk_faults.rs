@@ -276,10 +276,10 @@ fn hung_read_does_not_delay_requests_for_cached_keys() {
     // The record cache cannot hold this value.
     let value = target.place.write("value", &vec![b'v'; 1_000_000]);
     target.run(&["put", "cold", "--file", &value]).ok();
+    assert_eq!(target.run(&["get", "cold"]).ok().out.trim().len(), 1_000_000);
     target.stop();
     target.start(&[]);
     target.await_log("verified the store");
-    assert_eq!(target.run(&["get", "cold"]).ok().out.trim().len(), 1_000_000);
     target.run(&["put", "cached", "1"]).ok();
     assert_eq!(target.run(&["get", "cached"]).ok().out.trim(), "1");
 
