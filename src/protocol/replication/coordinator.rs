@@ -160,7 +160,7 @@ impl Coordinator {
     fn start_on_key(
         &mut self,
         origin: Origin,
-        operation: KeyRequest,
+        mut operation: KeyRequest,
         deadline: Moment,
         env: &mut ReplicationEnv<'_>,
     ) {
@@ -208,6 +208,9 @@ impl Coordinator {
             && view.read_set().first() != Some(&env.node.id)
         {
             env.reads.latencies.compare_replicas(key, &mut env.node);
+        }
+        if let (Origin::Client { .. }, KeyRequest::Write(write)) = (origin, &mut operation) {
+            time::assume_estimate(write, &env.node);
         }
         let request = self.next_request();
         let mut turn = None;

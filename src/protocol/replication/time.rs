@@ -30,6 +30,16 @@ pub(super) fn check_write(write: &Write, node: &mut LocalNode<'_>) -> Result<(),
     check_start(write.operation, write.attempt, node)
 }
 
+/// Supplies the estimate of a client that has sent none, usually because it has just adopted this node's time. If that
+/// time has jumped lately, the client may have adopted it before the jump.
+pub(super) fn assume_estimate(write: &mut Write, node: &LocalNode<'_>) {
+    if write.sent.is_none() && write.expires().is_some() {
+        let time = node.time();
+        write.sent =
+            Some(if time.is_settled || write.attempt > 1 { time.now } else { write.operation.started });
+    }
+}
+
 /// The client's current estimate of node time, according to a write that has been on this node since `arrived`.
 pub(super) fn estimate(write: &Write, arrived: Moment, node: &LocalNode<'_>) -> Option<WallTime> {
     write.sent.map(|sent| sent.plus(node.now.monotonic.since(arrived)))

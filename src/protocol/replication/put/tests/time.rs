@@ -51,3 +51,20 @@ fn node_without_node_time_refuses_only_writes_that_expire() {
     });
     assert_eq!(refusals, [None, Some(Code::NotReady)]);
 }
+
+#[test]
+fn write_without_an_estimate_is_not_committed_after_the_node_has_learned_that_it_lagged() {
+    let mut harness = Harness::new();
+    let mut write = expiring();
+    harness.with_env(|_, env| crate::replication::time::assume_estimate(&mut write, &env.node));
+    let verdicts = [1_000, 1].map(|jump_ms| {
+        harness.now.wall.0 += jump_ms;
+        let mut is_accepted = false;
+        harness.with_env(|_, env| {
+            is_accepted =
+                crate::replication::time::check_estimate(&write, env.node.now.monotonic, &env.node).is_ok();
+        });
+        is_accepted
+    });
+    assert_eq!(verdicts, [true, false]);
+}
