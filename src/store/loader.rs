@@ -92,7 +92,7 @@ impl Job {
         }
     }
 
-    /// What the job's thread must do.
+    /// Builds the task for the job's thread.
     fn task(&self, engine: &Engine<SledStore>) -> Task {
         let (store, wanted) = (engine.store().clone(), self.wanted);
         let bytes_max = match &self.waiter {
