@@ -50,6 +50,9 @@ const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// The pause between attempts to replace a connection that has outdated credentials.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
+
 /// Connections that have been idle for this long are closed. If they stayed open, a client that once sent a
 /// request to every node of a large cluster would hold a thousand connections.
 const UNUSED_MAX: Duration = Duration::from_secs(120);
@@ -90,7 +93,7 @@ struct State {
     nodes: BTreeMap<NodeId, Node>,
     closed: bool,
     /// Incremented whenever the credentials change.
-    credentials_version: u64,
+    credentials_version: usize,
 }
 
 /// The connection to one node, and its history.
@@ -102,7 +105,7 @@ struct Node {
     refusals: Refusals,
     /// The distance that was measured before the connection was closed as unused.
     last_distance: Option<Duration>,
-    /// The refresh task dials the node again at this time.
+    /// The refresh task dials the node again at this time, because its connection is lost or has outdated credentials.
     redial_at: Option<Moment>,
     /// The address that last worked. Tried before the node's advertised addresses.
     last_address: Option<SocketAddr>,
@@ -110,7 +113,7 @@ struct Node {
     /// mistaken for the loss of the current one.
     generation: u64,
     /// The [credentials version](State::credentials_version) that the latest connection was dialled with.
-    credentials_version: u64,
+    credentials_version: usize,
 }
 
 #[derive(Default)]
@@ -349,46 +352,61 @@ impl Cluster {
         }
     }
 
-    /// Redials disconnected nodes whose backoff has elapsed, and closes idle connections. Returns the time of
-    /// the next redial.
+    /// Dials the nodes that are [due](Node::redial_at), and closes idle connections. Returns the time of the next
+    /// redial.
     pub(super) fn redial_and_close_unused(self: &Arc<Cluster>) -> Option<Moment> {
         let now = self.now();
-        let mut due = Vec::new();
+        let (mut lost, mut outdated) = (Vec::new(), Vec::new());
         let mut state = self.state();
         let State { nodes, view, .. } = &mut *state;
         nodes.retain(|node, entry| view.member(*node).is_some() || !entry.is_disconnected());
         for (node, entry) in nodes.iter_mut() {
-            if entry.is_disconnected() && entry.redial_at.is_some_and(|at| at <= now) {
+            entry.close_if_unused(now);
+            if entry.next_redial().is_none_or(|at| at > now) {
+                continue;
+            }
+            if entry.is_disconnected() {
                 entry.connection =
                     NodeConnection::Dialling { since: now, waiting: Vec::new(), replaces: None };
-                due.push(*node);
+                lost.push(*node);
+            } else {
+                entry.redial_at = Some(now + RENEWAL_PAUSE);
+                outdated.push(*node);
             }
-            entry.close_if_unused(now);
         }
-        let next = nodes.values().filter(|entry| entry.is_disconnected()).filter_map(|entry| entry.redial_at);
-        let next = next.min();
+        let next = nodes.values().filter_map(Node::next_redial).min();
         drop(state);
-        for node in due {
-            self.start_dial(node);
+        lost.into_iter().for_each(|node| self.start_dial(node));
+        for node in outdated {
+            self.platform.spawn(Box::pin(Arc::clone(self).renew(node)));
         }
         next
     }
 
-    /// Redials every connected node with the current credentials. Requests use the old connection until the
-    /// new one is up, or indefinitely if the dial fails.
+    /// Redials every connected node until it accepts the current credentials. Meanwhile, requests use the old
+    /// connection.
     #[cfg(feature = "system")]
     pub(super) fn renew_connections(self: &Arc<Cluster>) {
-        let mut state = self.state();
+        let (mut state, now) = (self.state(), self.now());
         state.credentials_version += 1;
-        let version = state.credentials_version;
-        for (&node, _) in state.nodes.iter().filter(|(_, entry)| !entry.is_disconnected()) {
-            let cluster = Arc::clone(self);
-            self.platform.spawn(Box::pin(async move {
-                if let Ok(link) = cluster.connect(node).await {
-                    cluster.use_link(node, link, version);
-                }
-            }));
+        for entry in state.nodes.values_mut().filter(|entry| entry.is_open()) {
+            entry.redial_at = Some(now);
         }
+        drop(state);
+        self.redial_and_close_unused();
+        self.request_refresh();
+    }
+
+    pub(super) fn credentials_version(&self) -> usize {
+        self.state().credentials_version
+    }
+
+    /// The current credentials version, and that of each open connection.
+    #[cfg(feature = "system")]
+    pub(super) fn credentials_in_use(&self) -> Vec<usize> {
+        let state = self.state();
+        let open = state.nodes.values().filter(|entry| entry.is_open());
+        open.map(|entry| entry.credentials_version).chain([state.credentials_version]).collect()
     }
 
     /// See [`Client::use_names`](super::Client::use_names).
@@ -422,12 +440,20 @@ impl Cluster {
 
     /// Dials a node, then sends or fails the attempts that were queued for it.
     async fn dial(self: Arc<Cluster>, node: NodeId) {
-        let credentials_version = self.state().credentials_version;
+        let credentials_version = self.credentials_version();
         match self.connect(node).await {
             Ok(link) => self.use_link(node, link, credentials_version),
             Err(problem) => {
                 self.dial_failed(node).into_iter().for_each(|attempt| attempt.fail(problem.clone()))
             }
+        }
+    }
+
+    /// Replaces an open connection. A failure changes nothing.
+    async fn renew(self: Arc<Cluster>, node: NodeId) {
+        let credentials_version = self.credentials_version();
+        if let Ok(link) = self.connect(node).await {
+            self.use_link(node, link, credentials_version);
         }
     }
 
@@ -463,23 +489,22 @@ impl Cluster {
     /// Installs `link` as the connection to `node` and sends the queued attempts, unless the node already has
     /// a connection with newer credentials. [`connection_lost`](Cluster::connection_lost) is called when the
     /// connection closes.
-    fn use_link(self: &Arc<Cluster>, node: NodeId, link: Link, credentials_version: u64) {
+    fn use_link(self: &Arc<Cluster>, node: NodeId, link: Link, credentials_version: usize) {
         let mut state = self.state();
         if state.closed {
             return;
         }
         let zone = state.view.member(node).map(|member| &member.entry.zone);
         let is_probably_near = state.nearest_zone().is_none_or(|(nearest, _)| Some(nearest) == zone);
+        let is_outdated = credentials_version < state.credentials_version;
         let entry = state.nodes.entry(node).or_default();
-        if matches!(entry.connection, NodeConnection::Open(_))
-            && entry.credentials_version > credentials_version
-        {
+        if entry.is_open() && entry.credentials_version > credentials_version {
             return;
         }
         entry.generation += 1;
         entry.credentials_version = credentials_version;
         entry.last_address = Some(link.address);
-        (entry.failures, entry.redial_at) = (0, None);
+        (entry.failures, entry.redial_at) = (0, is_outdated.then(|| self.now()));
         let (cluster, generation): (Weak<Cluster>, _) = (Arc::downgrade(self), entry.generation);
         // Start the connection under the lock, so that its close callback cannot run before it is stored in
         // `entry`.
@@ -492,6 +517,9 @@ impl Cluster {
         let waiting = std::mem::replace(&mut entry.connection, NodeConnection::Open(Arc::clone(&connection)))
             .end_dial();
         drop(state);
+        if is_outdated {
+            self.request_refresh();
+        }
         for attempt in waiting.into_iter().filter(|attempt| attempt.replies.is_open()) {
             self.send_over(node, &connection, attempt, self.now());
         }
@@ -501,7 +529,7 @@ impl Cluster {
     fn dial_failed(&self, node: NodeId) -> Vec<Attempt> {
         let mut state = self.state();
         let entry = state.nodes.entry(node).or_default();
-        if matches!(entry.connection, NodeConnection::Open(_)) {
+        if entry.is_open() {
             // Another dial won the race.
             return Vec::new();
         }
@@ -524,7 +552,7 @@ impl Cluster {
             return;
         }
         entry.record_failure(self.now());
-        if matches!(entry.connection, NodeConnection::Open(_)) {
+        if entry.is_open() {
             entry.connection = NodeConnection::None;
         }
         drop(state);
@@ -533,10 +561,9 @@ impl Cluster {
 
     /// Keeps the link on which the topology was fetched, and uses it for later requests to `node`. Does
     /// nothing if the node already has a connection.
-    pub(super) fn add_link(self: &Arc<Cluster>, node: NodeId, link: Link) {
+    pub(super) fn add_link(self: &Arc<Cluster>, node: NodeId, link: Link, credentials_version: usize) {
         if self.state().connection(node).is_none() {
-            // The link's credentials may be outdated by now, so give it the lowest credentials version.
-            self.use_link(node, link, 0);
+            self.use_link(node, link, credentials_version);
         }
     }
 
@@ -678,6 +705,14 @@ impl Node {
         matches!(self.connection, NodeConnection::None)
     }
 
+    fn is_open(&self) -> bool {
+        matches!(self.connection, NodeConnection::Open(_))
+    }
+
+    fn next_redial(&self) -> Option<Moment> {
+        self.redial_at.filter(|_| self.is_disconnected() || self.is_open())
+    }
+
     fn close_if_unused(&mut self, now: Moment) {
         let NodeConnection::Open(connection) = &self.connection else { return };
         if connection.is_unused_since(now - UNUSED_MAX) {
@@ -686,6 +721,7 @@ impl Node {
             self.connection = NodeConnection::None;
             // This close must not count as a failure or trigger a redial.
             self.generation += 1;
+            self.redial_at = None;
         }
     }
 

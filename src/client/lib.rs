@@ -195,7 +195,7 @@ impl Client {
             return Err(ConnectError::NoSuchNode { wanted: wanted.clone(), known: names.collect() });
         }
         let cluster = Arc::new(Cluster::new(platform, options, view, time, rng));
-        cluster.add_link(node, found.link);
+        cluster.add_link(node, found.link, 0);
         let refresh = cluster::topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
         cluster.platform.spawn(Box::pin(refresh));
         Ok(Client { cluster })

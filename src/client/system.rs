@@ -17,6 +17,7 @@ use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::Moment;
 use starling_transport::certificate::Credentials;
+use starling_transport::validity::Lifetime;
 use starling_transport::{BindError, Endpoint, EndpointOptions, Protocol};
 
 pub use self::clock::uptime;
@@ -33,6 +34,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(1 << 32);
 pub(crate) struct System {
     /// The socket that all connections share.
     endpoint: Endpoint,
+    /// The lifetime of each version of the credentials, oldest first.
+    lifetimes: Mutex<Vec<Lifetime>>,
 }
 
 impl System {
@@ -42,7 +45,7 @@ impl System {
         // The IPv6 wildcard serves both address families, but some machines have no IPv6.
         let endpoint =
             bind(IpAddr::V6(Ipv6Addr::UNSPECIFIED)).or_else(|_| bind(IpAddr::V4(Ipv4Addr::UNSPECIFIED)))?;
-        Ok(System { endpoint })
+        Ok(System { endpoint, lifetimes: Mutex::new(vec![credentials.lifetime()]) })
     }
 
     #[cfg(test)]

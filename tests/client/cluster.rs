@@ -1,5 +1,9 @@
 //! Connecting to a cluster, routing requests to its nodes, and refreshing the topology.
 
+use std::time::Instant;
+
+use starling::client::{Credentials, Issued};
+
 use super::*;
 
 #[test]
@@ -255,4 +259,31 @@ fn new_credentials_replace_a_connection_after_its_last_response() {
     client.use_credentials(&stranger.credentials().unwrap()).unwrap();
     assert_eq!(block_on(client.get("k").attempts(1).into_future()).unwrap().values(), ["v"]);
     assert!(is_replaced(), "the connection stays if the new credentials do not work");
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "waiting for real I/O needs a real clock")]
+fn client_keeps_offering_new_credentials_and_reports_the_ones_in_use() {
+    let cluster = Cluster::start(1, |_, _| Reaction::Answer(value("v")));
+    let client = cluster.client();
+    let days_left = || client.credentials_lifetime().unwrap().days_left();
+    let new_authority = Authority::create("new").unwrap().issuing_for_days(1_000);
+    let both = format!("{}{}", cluster.authority.certificate_pem(), new_authority.certificate_pem());
+    let trusting_both = |issued: Issued| Credentials::from_pem(&both, &issued.chain, &issued.key).unwrap();
+
+    // The node does not trust the new CA yet.
+    client
+        .use_credentials(&trusting_both(new_authority.issue_client("renewed", Role::Admin).unwrap()))
+        .unwrap();
+    let rejected_until = Instant::now() + Duration::from_millis(1_500);
+    while Instant::now() < rejected_until {
+        assert_eq!(block_on(client.get("k").attempts(1).into_future()).unwrap().values(), ["v"]);
+    }
+    assert!(days_left() <= 730);
+
+    cluster.set_credentials(0, &trusting_both(cluster.authority.issue_node("test", "n1").unwrap()));
+    poll("the renewal", || {
+        matches!(&cluster.clients()[..], [only] if only.contains("renewed")).then_some(())
+    });
+    assert!(days_left() >= 999);
 }

@@ -191,6 +191,10 @@ impl Cluster {
         poll("the port to be free", || self.nodes[index].try_listen(index, &shared).then_some(()));
     }
 
+    pub(crate) fn set_credentials(&self, index: usize, credentials: &Credentials) {
+        self.nodes[index].endpoint.as_ref().unwrap().set_credentials(credentials).unwrap();
+    }
+
     /// Freezes or unfreezes a node. A frozen node reads requests and ignores them.
     pub(crate) fn freeze(&self, index: usize, frozen: bool) {
         self.nodes[index].frozen.store(frozen, Ordering::SeqCst);

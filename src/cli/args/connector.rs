@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_lite::future::block_on;
 use starling_client::{Client, ConnectError, ConnectOptions, Credentials, Name};
-use starling_transport::validity::Lifetime;
 
 use crate::file_watch::FileWatch;
 
@@ -61,15 +60,6 @@ impl Connector {
     /// Connects a client that sends every request to one node.
     pub(crate) fn connect_via(&self, node: Name) -> Result<Client, ConnectError> {
         self.connect_with(self.options.clone().via(node))
-    }
-
-    /// The validity of the current credentials.
-    pub(crate) fn lifetime(&self) -> Lifetime {
-        let reloaded = self
-            .reloader
-            .as_ref()
-            .and_then(|reloader| lock(&reloader.state).reloaded.as_ref().map(Credentials::lifetime));
-        reloaded.unwrap_or(self.options.credentials.lifetime())
     }
 
     /// A flag that reloads the files when it is set; `None` if the credentials are not from files.

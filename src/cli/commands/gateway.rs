@@ -170,7 +170,7 @@ impl GatewayArgs {
         }
         let stopping = Latch::default();
         let stop_on_signal = async {
-            or(signals.next(), certificate::monitor(sessions[0].connector())).await;
+            or(signals.next(), certificate::monitor(&sessions)).await;
             stopping.set();
             if let Some(http) = http {
                 http.drain().await;

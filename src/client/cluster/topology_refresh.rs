@@ -7,7 +7,6 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Problem, Topology};
 
-use super::discovery::ContactedNode;
 use super::node_time::{NodeTime, Trust};
 use super::view::{ClusterView, has_ring};
 use super::{Cluster, lock};
@@ -53,10 +52,7 @@ pub(crate) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     match operation::run(cluster, policy, TOPOLOGY).await {
         Ok(success) => adopt_response(cluster, success, false).await,
         Err(failure) if cluster.is_closed() => Err(failure.problem),
-        Err(failure) => {
-            let Some(found) = cluster.contact_any_node().await else { return Err(failure.problem) };
-            adopt_seed(cluster, found).await
-        }
+        Err(failure) => adopt_seed(cluster, |_| true).await.unwrap_or(Err(failure.problem)),
     }
 }
 
@@ -67,17 +63,16 @@ async fn find_ring(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     if !has_choice || has_ring(cluster.view().topology()) {
         return Ok(());
     }
-    match cluster.contact_any_node().await.filter(|found| has_ring(&found.topology)) {
-        Some(found) => adopt_seed(cluster, found).await,
-        None => Ok(()),
-    }
+    adopt_seed(cluster, has_ring).await.unwrap_or(Ok(()))
 }
 
-async fn adopt_seed(cluster: &Arc<Cluster>, found: ContactedNode) -> Result<(), Problem> {
+/// Adopts the topology of the first seed that responds; `None` if none does, or if its topology is not wanted.
+async fn adopt_seed(cluster: &Arc<Cluster>, is_wanted: fn(&Topology) -> bool) -> Option<Result<(), Problem>> {
+    let credentials_version = cluster.credentials_version();
+    let found = cluster.contact_any_node().await.filter(|found| is_wanted(&found.topology))?;
     let node = found.topology.node;
-    adopt(cluster, found.topology, found.time, false).await?;
-    cluster.add_link(node, found.link);
-    Ok(())
+    let adopted = adopt(cluster, found.topology, found.time, false).await;
+    Some(adopted.map(|()| cluster.add_link(node, found.link, credentials_version)))
 }
 
 /// Adopts the time of a node that has refused a write because of its timestamp. Returns whether the node

@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
+use starling_transport::BindError;
 use starling_transport::certificate::Credentials;
-use starling_transport::{BindError, Endpoint};
+use starling_transport::validity::Lifetime;
 
 use super::System;
+use crate::cluster::lock;
 use crate::options::Settings;
 use crate::{Client, ConnectError, Deadlines};
 
@@ -69,24 +71,37 @@ impl Client {
 
     /// Switches to a new certificate or a new set of trusted CAs.
     ///
-    /// Open connections are replaced in the background, and their in-flight requests still complete. If a
-    /// node rejects the new credentials, the old connection to it stays in use.
+    /// Open connections are replaced in the background, and their in-flight requests still complete. While a
+    /// node is unreachable or rejects the new credentials, the old connection to it stays in use, and the client
+    /// keeps trying.
     pub fn use_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
-        self.endpoint().map_or(Ok(()), |endpoint| endpoint.set_credentials(credentials))?;
+        let Some(system) = self.system() else { return Ok(()) };
+        let mut lifetimes = lock(&system.lifetimes);
+        system.endpoint.set_credentials(credentials)?;
+        lifetimes.push(credentials.lifetime());
         self.cluster.renew_connections();
         Ok(())
+    }
+
+    /// The lifetime of the credentials that expire first, among the current ones and those of open connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn credentials_lifetime(&self) -> Option<Lifetime> {
+        let lifetimes = lock(&self.system()?.lifetimes);
+        let in_use = self.cluster.credentials_in_use().into_iter().map(|version| lifetimes[version]);
+        in_use.min_by_key(Lifetime::time_left)
     }
 
     /// The local UDP port of the client's socket.
     #[doc(hidden)]
     #[must_use]
     pub fn local_port(&self) -> u16 {
-        self.endpoint().map_or(0, |endpoint| endpoint.local_address().port())
+        self.system().map_or(0, |system| system.endpoint.local_address().port())
     }
 
     /// `None` for a simulated client.
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn system(&self) -> Option<&System> {
         let platform: &dyn Any = &*self.cluster.platform;
-        platform.downcast_ref::<System>().map(|system| &system.endpoint)
+        platform.downcast_ref()
     }
 }
