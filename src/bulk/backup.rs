@@ -5,8 +5,10 @@ mod directory;
 mod file;
 mod new_keys;
 mod restore;
+mod retention;
 
 use std::fs::{self, File, TryLockError};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use starling_text as text;
 
 use self::comparison::Comparison;
 use self::directory::{Chain, Directory};
-use self::file::{FORMAT, Reader, Record, Writer};
+use self::file::{FORMAT, REMEDY, Reader, Record, Writer};
 pub use self::file::{Header, Summary};
 pub use self::restore::{RestoreOptions, Restored, Verdict};
 use crate::batches::{Batches, KEYS_MAX, sized};
@@ -42,6 +44,8 @@ pub struct BackupOptions {
     pub prefix: String,
     /// Whether to take a full backup even if an incremental one is possible.
     pub full: bool,
+    /// How many backups to keep, counting the new one. `None` deletes nothing.
+    pub keep: Option<NonZeroUsize>,
     /// How long to keep retrying when keys cannot be read.
     pub patience: Duration,
 }
@@ -56,7 +60,7 @@ impl BackupOptions {
             .to_string();
         let _lock = self.lock()?;
         let directory = Directory::open(&self.dir)?;
-        let base = self.base(&directory, &cluster)?;
+        let base = self.base(&directory, &cluster, progress)?;
         let header = Header {
             format: FORMAT,
             id: format!("{:016x}", getrandom::u64().map_err(Error::failed)?),
@@ -72,7 +76,11 @@ impl BackupOptions {
             // Remove partial files left by this run, if it failed, or by an earlier run that was killed.
             let _ = fs::remove_file(files::partial(&directory.path_of(number, is_full)));
         }
-        Ok(Backup { number, path, header, summary: copied? })
+        let backup = Backup { number, path, header, summary: copied? };
+        if let Some(keep) = self.keep {
+            retention::delete_old(&self.dir, &backup, keep, progress)?;
+        }
+        Ok(backup)
     }
 
     fn lock(&self) -> Result<File, Error> {
@@ -90,19 +98,47 @@ impl BackupOptions {
 
     /// The chain of earlier files that an incremental backup builds on, or `None` if the new backup must be
     /// full.
-    fn base(&self, directory: &Directory, cluster: &str) -> Result<Option<Chain>, Error> {
+    fn base(
+        &self,
+        directory: &Directory,
+        cluster: &str,
+        progress: &dyn Progress,
+    ) -> Result<Option<Chain>, Error> {
         let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
-        let chain = directory.chain(newest)?;
-        // A restore uses the newest backup by default. Without this check, a scheduled backup of a new, empty
-        // cluster would become that default.
-        if chain.header.cluster != cluster || chain.header.prefix != self.prefix {
-            let what = if chain.header.cluster == cluster { "prefix" } else { "cluster" };
-            return Err(Error::Failed(format!(
-                "backup {newest} in {} is of a different {what}: use another directory, or add --full",
-                self.dir.display()
-            )));
+        self.check_source(directory, cluster)?;
+        let verified = directory.chain(newest).and_then(|mut chain| {
+            if chain.file_count() >= CHAIN_FILES_MAX {
+                return Ok(None);
+            }
+            progress.status(format!("checking backup {newest}"));
+            while chain.next()?.is_some() {}
+            directory.chain(newest).map(Some)
+        });
+        verified.or_else(|error| {
+            let error = error.to_string();
+            let why = error.trim_end_matches(REMEDY).trim_end_matches(['.', ' ']);
+            progress.note(&format!("warning: {why}; taking a full backup instead of an incremental one"));
+            Ok(None)
+        })
+    }
+
+    /// Fails if the newest intact file is of another cluster or prefix. A restore uses the newest backup by default,
+    /// so a scheduled backup of a new, empty cluster must not become the newest.
+    fn check_source(&self, directory: &Directory, cluster: &str) -> Result<(), Error> {
+        for (number, path) in directory.files.iter().rev() {
+            let Ok((header, reader)) = Reader::open(path) else { continue };
+            if header.is_of(cluster, &self.prefix) {
+                break;
+            }
+            if reader.check(drop).is_ok() {
+                let what = if header.cluster == cluster { "prefix" } else { "cluster" };
+                return Err(Error::Failed(format!(
+                    "backup {number} in {} is of a different {what}: use another directory, or add --full",
+                    self.dir.display()
+                )));
+            }
         }
-        Ok(Some(chain).filter(|chain| chain.file_count() < CHAIN_FILES_MAX))
+        Ok(())
     }
 
     fn copy(

@@ -2,6 +2,7 @@
 
 pub(crate) mod answer;
 pub(crate) mod atomic;
+pub(crate) mod cluster_wait;
 pub(crate) mod gc_status;
 pub(crate) mod key_list;
 pub(crate) mod oneshot;

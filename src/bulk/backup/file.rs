@@ -48,6 +48,12 @@ pub struct Header {
     pub started_ms: u64,
 }
 
+impl Header {
+    pub(super) fn is_of(&self, cluster: &str, prefix: &str) -> bool {
+        self.cluster == cluster && self.prefix == prefix
+    }
+}
+
 /// The last line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {

@@ -1,11 +1,15 @@
 //! `starling backup`.
 
+use std::fs::{self, Permissions};
+use std::num::NonZeroUsize;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
 use serde::Serialize;
 use starling_bulk::backup::{self, Backup, BackupOptions, Header, Summary};
+use starling_bulk::files;
 use starling_text::to_line;
 use starling_transport::validity::format_utc;
 
@@ -13,7 +17,10 @@ use crate::args::connection::ConnectionArgs;
 use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
+use crate::requests::cluster_wait::ClusterWait;
 use crate::requests::session::Session;
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Back up a running cluster to a directory
 #[derive(Debug, clap::Args)]
@@ -25,11 +32,15 @@ backup can miss those that were made while replicas were unreachable, until thei
 
 The first backup in a directory is full, the next 29 are incremental, and then the cycle repeats. An \
 incremental backup still reads every key, but stores only the changes. A backup that fails or is killed \
-does not affect earlier ones.
+does not affect earlier ones. If an earlier file is missing or corrupt, the new backup is full.
+
+--keep verifies all backups after taking the new one, and then deletes whole chains: a full backup with its \
+incremental ones. So up to 29 more than N remain.
 
 Examples:
   starling backup ./backups --lab ./lab
   starling backup ./users --prefix user: --full --lab ./lab
+  starling backup ./backups --keep 30 --patience 30m --lab ./lab
   starling backup ./backups --check")]
 pub(crate) struct BackupArgs {
     /// Backup directory; created if it does not exist
@@ -44,14 +55,26 @@ pub(crate) struct BackupArgs {
     /// List the existing backups and verify their checksums, instead of taking one
     #[arg(long, alias = "list", alias = "verify", conflicts_with_all = ["full", "prefix"])]
     check: bool,
-    /// How long to keep retrying when keys cannot be read
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_wait)]
-    patience: Duration,
+    /// Delete old backups, but keep at least the newest N [default: keep all]
+    #[arg(long, value_name = "N", env = "STARLING_BACKUP_KEEP", hide_env_values = true, value_parser = parse_keep)]
+    keep: Option<NonZeroUsize>,
+    /// Write the time of the last successful backup to this file, for node_exporter's textfile collector
+    #[arg(long, value_name = "FILE", env = "STARLING_BACKUP_METRICS_FILE", hide_env_values = true, value_parser = local_path())]
+    metrics_file: Option<PathBuf>,
+    /// How long to keep retrying when keys cannot be read. If given, also how long to wait for a cluster that is down or
+    /// starting [default: 60s]
+    #[arg(long, value_name = "TIME", value_parser = starling_text::parse_wait)]
+    patience: Option<Duration>,
     /// Print one JSON object per backup
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
+}
+
+pub(super) fn parse_keep(text: &str) -> Result<NonZeroUsize, String> {
+    text.parse()
+        .map_err(|_| "expected a number of backups, at least 1; for a month of nightly ones, 30".to_owned())
 }
 
 #[derive(Serialize)]
@@ -72,16 +95,43 @@ impl BackupArgs {
         if self.check {
             return self.check();
         }
-        let session = Session::connect(&self.connection)?;
+        // The alert must also fire if no backup ever succeeds.
+        if self.metrics_file.as_ref().is_some_and(|file| !file.exists()) {
+            self.write_metric(0);
+        }
+        let session = match self.patience {
+            Some(limit) => ClusterWait::new(Some(limit)).connect(&self.connection)?,
+            None => Session::connect(&self.connection)?,
+        };
         let options = BackupOptions {
             dir: self.dir.clone(),
             prefix: self.prefix.clone(),
             full: self.full,
-            patience: self.patience,
+            keep: self.keep,
+            patience: self.patience.unwrap_or(PATIENCE),
         };
         let backup = options.run(session.client(), &JobProgress::spinner_or_log())?;
+        self.write_metric(backup.header.started_ms / 1_000);
         self.show(&backup);
         Ok(())
+    }
+
+    /// A failure is only a warning, because the backup matters more.
+    fn write_metric(&self, seconds: u64) {
+        let Some(file) = &self.metrics_file else { return };
+        let name = "starling_backup_last_success_timestamp_seconds";
+        let directory = std::path::absolute(&self.dir).unwrap_or_default().display().to_string();
+        let label = directory.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+        let text = format!(
+            "# HELP {name} When the last successful backup began, or 0.\n# TYPE {name} gauge\n\
+             {name}{{directory=\"{label}\"}} {seconds}\n"
+        );
+        // The exporter runs as another user.
+        let written = files::replace(file, &text)
+            .and_then(|()| fs::set_permissions(file, Permissions::from_mode(0o644)));
+        if let Err(error) = written {
+            eprintln!("warning: cannot write {}: {error}", file.display());
+        }
     }
 
     fn check(&self) -> CommandResult {

@@ -1,14 +1,15 @@
 //! Backups and restores, with writes and kills in the middle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use starling::client::{Acquired, Bytes, Client, Condition, Reading};
 
 use super::Writer;
 use crate::deployment::Cluster;
-use crate::lab::TestLab;
+use crate::lab::{TestLab, poll};
 use crate::program::{PATIENCE, Place, Process, eventually, signal, wait};
 
 /// Every key with its values and their expiry.
@@ -123,13 +124,96 @@ fn restore_rolls_back_only_as_requested_and_rejects_corrupt_backups() {
     assert_eq!(cluster.local("backup @b --check").lines().count(), 3);
     let second = cluster.place.path("b/000002-incremental.jsonl.gz");
     fs::write(&second, fs::read(&second).unwrap().split_last().unwrap().1).unwrap();
-    for line in ["restore @b --overwrite", "backup @b --check", "backup @b"] {
+    for line in ["restore @b --overwrite", "backup @b --check"] {
         cluster.run(line).failed(1, "000002-incremental.jsonl.gz is corrupt");
     }
     fs::remove_file(second).unwrap();
     cluster.run("restore @b --overwrite").failed(1, "backup 2, which is missing");
     assert_eq!(contents(&client), first);
-    cluster.run("backup @b --full").ok();
+}
+
+#[test]
+fn backup_is_full_after_any_damage_to_its_chain() {
+    let cluster = Cluster::start(1, "");
+    cluster.run("put k v").ok();
+    let damages: [fn(&Path); 3] = [
+        |file| fs::remove_file(file).unwrap(),
+        |file| fs::write(file, "").unwrap(),
+        |file| fs::write(file, fs::read(file).unwrap().split_last().unwrap().1).unwrap(),
+    ];
+    for (case, damage) in damages.into_iter().enumerate() {
+        for (age, name) in [("old", "000001-full"), ("new", "000002-incremental")].into_iter().take(case + 1)
+        {
+            let backup = || cluster.run(&format!("backup @{age}{case}")).ok();
+            assert_eq!([backup().err, backup().err], ["", ""]);
+            damage(&cluster.place.path(&format!("{age}{case}/{name}.jsonl.gz")));
+            let ran = backup();
+            assert!(
+                ran.err.contains("taking a full backup") && ran.out.contains("; full"),
+                "{}{}",
+                ran.err,
+                ran.out
+            );
+            assert!(backup().out.contains("; incremental"));
+            assert!(cluster.run(&format!("restore @{age}{case}")).ok().out.contains("1 equal"));
+        }
+    }
+}
+
+#[test]
+fn keep_deletes_only_whole_chains_that_enough_intact_backups_replace() {
+    let cluster = Cluster::start(1, "");
+    let numbers_after = |options: &str| {
+        cluster.run(&format!("backup @b {options}")).ok();
+        let names = fs::read_dir(cluster.place.path("b")).unwrap().map(|file| file.unwrap().file_name());
+        Vec::from_iter(BTreeSet::<u32>::from_iter(
+            names.filter_map(|name| name.to_str()?.split('-').next()?.parse().ok()),
+        ))
+    };
+    // The first backup is of another prefix, and must stay.
+    for options in ["--prefix other", "--full", ""] {
+        numbers_after(options);
+    }
+    assert_eq!(numbers_after("--full --keep 2"), [1, 2, 3, 4]);
+    cluster.write("b/000004-full.jsonl.gz", "corrupt");
+    assert_eq!(numbers_after("--keep 2"), [1, 2, 3, 4, 5]);
+    assert_eq!(numbers_after("--keep 2"), [1, 5, 6]);
+    assert_eq!(numbers_after("--keep 1"), [1, 5, 6, 7]);
+    cluster.local("backup @b --check");
+    for wrong in ["0", "30d"] {
+        cluster.run(&format!("backup @b --keep {wrong}")).failed(2, "a number of backups");
+    }
+}
+
+#[test]
+fn scheduled_backup_outlasts_a_cluster_that_starts_node_by_node() {
+    let (lab, place) = (TestLab::start(3), Place::new());
+    lab.command("put k v").ok();
+    lab.command("kill all").ok();
+    let unit = include_str!("../../../deploy/starling-backup@.service");
+    let flags = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart=starling backup "))
+        .unwrap()
+        .split(' ')
+        .skip(1);
+    let mut command = place.command(&["backup", &place.text("b"), "--lab"]);
+    command
+        .stdout(std::process::Stdio::null())
+        .arg(lab.dir())
+        .args(flags)
+        .env("STARLING_BACKUP_METRICS_FILE", place.path("b.prom"));
+    let mut backup = Process(command.stderr(fs::File::create(place.path("log")).unwrap()).spawn().unwrap());
+    let read = |file| fs::read_to_string(place.path(file)).unwrap();
+    let last_success = || read("b.prom").split_whitespace().last().unwrap().parse::<u64>().unwrap();
+    eventually("it waits for a node", || read("log").contains("waiting for the cluster"));
+    lab.command("restart n1").ok();
+    eventually("it waits for a quorum", || place.path("b/000001-full.jsonl.gz.partial").exists());
+    assert_eq!(last_success(), 0);
+    lab.command("restart n2").ok();
+    assert!(poll("the backup ends", || backup.0.try_wait().unwrap()).success(), "{}", read("log"));
+    assert!(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs().abs_diff(last_success()) < 600);
+    assert!(place.run(&["backup", &place.text("b"), "--check"]).ok().out.contains("1 keys"));
 }
 
 #[test]

@@ -1,21 +1,19 @@
 //! Connects a gateway to its cluster, and prepares its sockets.
 
 use std::net::ToSocketAddrs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_std::future::timeout;
 use futures_lite::future::block_on;
 use nix::sys::stat::{Mode, umask};
-use starling_client::Client;
 use starling_redis::Address;
 use starling_server::signals::Signals;
 use starling_transport::address::{METRICS_PORT, complete};
 
 use crate::args::connection::ConnectionArgs;
 use crate::failure::Failure;
+use crate::requests::cluster_wait::ClusterWait;
 use crate::requests::session::Session;
-
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// `wait` is the flag, with its optional time limit. Returns `None` if a signal has ended the wait.
 pub(super) fn connect(
@@ -23,27 +21,13 @@ pub(super) fn connect(
     wait: Option<Option<Duration>>,
     signals: &mut Signals,
 ) -> Result<Option<Session>, Failure> {
-    let (started, mut logged) = (Instant::now(), String::new());
+    let Some(limit) = wait else { return Session::connect(connection).map(Some) };
+    let mut wait = ClusterWait::new(limit);
     loop {
-        let reason = match Session::connect(connection) {
-            Ok(session) if wait.is_none() || has_formed(session.client()) => return Ok(Some(session)),
-            Ok(_) => "the cluster has not formed yet".to_owned(),
-            // A host name may not resolve until its node has started.
-            Err(Failure::Failed(reason) | Failure::Usage(reason)) if wait.is_some() => reason,
-            Err(failure) => return Err(failure),
-        };
-        // As on the terminal, a private key that was given in place of a file name must not be shown.
-        if starling_transport::pem::holds_private_key(&reason)
-            || wait.flatten().is_some_and(|limit| started.elapsed() >= limit)
-        {
-            return Err(Failure::Failed(format!("gave up waiting for the cluster: {reason}")));
-        }
-        if reason != logged {
-            tracing::warn!(reason, "waiting for the cluster");
-            logged = reason;
-        }
-        if is_signalled_within(signals, RETRY_DELAY) {
-            return Ok(None);
+        let session =
+            wait.try_connect(connection, |reason| tracing::warn!(reason, "waiting for the cluster"))?;
+        if session.is_some() || is_signalled_within(signals, ClusterWait::PAUSE) {
+            return Ok(session);
         }
     }
 }
@@ -51,10 +35,6 @@ pub(super) fn connect(
 /// Sleeps for `span`. Returns true as soon as a signal arrives.
 pub(crate) fn is_signalled_within(signals: &mut Signals, span: Duration) -> bool {
     block_on(timeout(span, signals.next())).is_ok()
-}
-
-fn has_formed(client: &Client) -> bool {
-    !client.owners("").is_empty()
 }
 
 /// Creates Unix sockets with these permissions. Changing them afterwards would leave a moment in which
