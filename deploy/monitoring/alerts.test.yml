@@ -62,3 +62,37 @@ tests:
       - eval_time: 35m
         expr: count(ALERTS{alertstate="firing", alertname=~"Starling(SlowDisk|SlowLink|GcBehind|TimeUnknown)"})
         exp_samples: [{ value: 4 }]
+
+  - name: blocked tombstones add up over the nodes
+    interval: 1m
+    input_series:
+      - { series: 'starling_tombstones_blocked{job="starling", instance="a"}', values: 600000x40 }
+      - { series: 'starling_tombstones_blocked{job="starling", instance="b"}', values: 600000x40 }
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: StarlingGcBehind
+        exp_alerts:
+          - exp_labels: { job: starling, severity: warning }
+            exp_annotations: { summary: "The cluster is not removing deleted and expired keys in time. Run `starling status`." }
+
+  - name: gateways are down, fail their commands, or only return an application's own errors
+    interval: 1m
+    input_series:
+      - { series: 'up{job="starling-gateway", instance="down"}', values: 0x20 1x20 }
+      - { series: 'starling_redis_commands_total{instance="expired", command="get"}', values: 0+100x40 }
+      - { series: 'starling_redis_errors_total{instance="expired", code="NOPERM"}', values: 0+100x20 2000x20 }
+      - { series: 'starling_redis_commands_total{instance="well", command="get"}', values: 0+1000x40 }
+      - { series: 'starling_redis_errors_total{instance="well", code="WRONGTYPE"}', values: 0+500x40 }
+      - { series: 'starling_redis_errors_total{instance="well", code="TRYAGAIN"}', values: 0+1x40 }
+      - series: 'starling_http_responses_total{job="starling-gateway", instance="http", protocol="http/1.1", code="503"}'
+        values: 0+10x20 200x20
+      - series: 'starling_http_responses_total{job="starling-gateway", instance="http", protocol="http/1.1", code="404"}'
+        values: 0+90x40
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (alertname, instance) (ALERTS{alertstate="firing", severity="critical"})
+        exp_samples:
+          - { labels: '{alertname="StarlingGatewayDown", instance="down"}', value: 1 }
+          - { labels: '{alertname="StarlingRedisCommandsFailing", instance="expired"}', value: 1 }
+          - { labels: '{alertname="StarlingGatewayHttpFailing", instance="http"}', value: 1 }
+      - { eval_time: 35m, expr: 'ALERTS{severity="critical"}' }

@@ -79,11 +79,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has round trips of more than 400 ms to {{ $labels.peer }}. Check the network."
       - alert: StarlingGcBehind
-        expr: starling_gc_lag_seconds > 900 or starling_tombstones_blocked > 1e6
+        expr: starling_gc_lag_seconds > 900 or sum by (job) (starling_tombstones_blocked) > 1e6
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is not removing deleted and expired keys in time. Run `starling status`."
+          summary: '{{ or $labels.instance "The cluster" }} is not removing deleted and expired keys in time. Run `starling status`.'
       - alert: StarlingRepairStalled
         expr: starling_repair_debt_keys > 0 and delta(starling_repair_debt_keys[15m]) >= 0
         for: 30m
@@ -138,3 +138,33 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} rejected a changed file, and would fail to restart. Run `starling status` for the error."
+      - alert: StarlingGatewayDown
+        expr: up{job="starling-gateway"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The gateway {{ $labels.instance }} is not responding to scrapes. Check its log."
+      # The last three codes are those of an expired or revoked certificate or token.
+      - alert: StarlingRedisCommandsFailing
+        expr: >-
+          rate(starling_redis_errors_total{code=~"TRYAGAIN|NOTAPPLIED|UNKNOWN|NOPERM|NOAUTH|WRONGPASS"}[5m])
+          > ignoring (code) group_left 0.01 * sum without (command) (rate(starling_redis_commands_total[5m]))
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is failing more than 1 % of Redis commands with {{ $labels.code }}."
+      - alert: StarlingGatewayHttpFailing
+        expr: >-
+          sum without (protocol) (rate(starling_http_responses_total{job="starling-gateway", code=~"401|403|5.."}[5m]))
+          > ignoring (code) group_left 0.01 * sum without (protocol, code) (rate(starling_http_responses_total[5m]))
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The gateway {{ $labels.instance }} is failing more than 1 % of HTTP requests with status {{ $labels.code }}."
+      # The range keeps the alert working when the backup machine is gone, and its series with it.
+      - alert: StarlingBackupTooOld
+        expr: time() - max_over_time(starling_backup_last_success_timestamp_seconds[30d]) > 30 * 3600
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no backup from the last 30 hours in {{ $labels.directory }}. Check the job's log."

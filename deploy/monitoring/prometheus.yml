@@ -15,3 +15,7 @@ scrape_configs:
     static_configs:
       # Each gateway's --metrics address, such as "app1:7481".
       - targets: []
+  - job_name: starling-backup
+    static_configs:
+      # The node_exporter of each backup machine, such as "backup1:9100", unless another job scrapes it.
+      - targets: []

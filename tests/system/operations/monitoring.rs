@@ -69,6 +69,12 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
                 .replace("$__rate_interval", "1m"),
         );
     }
+    // Prometheus gets the other metrics from gateways and from node_exporter.
+    cluster.run("backup @b --metrics-file @b.prom").ok();
+    let file = File::open(cluster.place.path("b.prom")).unwrap();
+    assert!(Command::new("promtool").args(["check", "metrics"]).stdin(file).status().unwrap().success());
+    let elsewhere = fs::read_to_string(cluster.place.path("b.prom")).unwrap()
+        + include_str!("../../../src/redis/metrics.rs");
     let words = [
         ALERTS,
         include_str!("../../../docs/operations/monitoring.md"),
@@ -76,7 +82,9 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
     ]
     .map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
     let names = words.into_iter().flatten().filter(|word| word.starts_with("starling_") && word.len() > 9);
-    names.for_each(|name| has_series(&format!("{name} or {name}_bucket")));
+    names
+        .filter(|name| !elsewhere.contains(name))
+        .for_each(|name| has_series(&format!("{name} or {name}_bucket")));
     has_series(r#"absent(ALERTS{severity="critical"})"#);
 
     cluster.issue_for(5, "old", "n1");
@@ -96,9 +104,10 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
 }
 
 #[test]
-fn alerts_fire_for_missing_and_crash_looping_pods() {
+fn alert_rules_pass_their_own_tests() {
     if is_installed(&["promtool", "--version"], "apt install prometheus") {
-        let arguments = ["test", "rules", "deploy/monitoring/alerts.test.yml"];
+        let arguments =
+            ["test", "rules", "deploy/monitoring/alerts.test.yml", "deploy/monitoring/backup-alert.test.yml"];
         let ran = Command::new("promtool").args(arguments).output().unwrap();
         assert!(ran.status.success(), "{}", String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()));
     }
