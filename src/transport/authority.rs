@@ -7,6 +7,7 @@
 
 mod renewal;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -58,6 +59,7 @@ pub struct Authority {
     issued_days: i64,
     /// Extra host names and IP addresses for node certificates.
     hosts: Vec<String>,
+    revoked: BTreeMap<String, i64>,
 }
 
 /// A CA could not be created, loaded or used. No certificate was issued.
@@ -134,6 +136,7 @@ impl Authority {
             validity,
             issued_days: ISSUED_DAYS,
             hosts: Vec::new(),
+            revoked: BTreeMap::new(),
         })
     }
 
@@ -183,6 +186,7 @@ impl Authority {
             validity,
             issued_days: ISSUED_DAYS,
             hosts: Vec::new(),
+            revoked: BTreeMap::new(),
         })
     }
 
@@ -261,11 +265,12 @@ impl Authority {
         Authority { hosts, ..self }
     }
 
-    /// The Unix time at which the validity of a certificate would begin, if it were issued now.
+    /// Dates new certificates so that [these revocations](Credentials::revoke) do not cover them, unless they reach
+    /// into the future.
     #[doc(hidden)]
     #[must_use]
-    pub fn start_of_validity() -> i64 {
-        (OffsetDateTime::now_utc() - CLOCK_SKEW).unix_timestamp()
+    pub fn issuing_after(self, revoked: BTreeMap<String, i64>) -> Authority {
+        Authority { revoked, ..self }
     }
 
     /// Returns the CA certificate as PEM, to distribute to everyone who should trust it.
@@ -315,6 +320,13 @@ impl Authority {
         let mut params = params(identity.name(), self.issued_days);
         let end = OffsetDateTime::from_unix_timestamp(self.validity.end).map_err(|_| rcgen::Error::Time)?;
         params.not_after = params.not_after.min(end);
+        let revoked = self.revoked.get(&identity.uri());
+        if let Some(after) =
+            revoked.and_then(|until| OffsetDateTime::from_unix_timestamp(until.checked_add(1)?).ok())
+            && after <= OffsetDateTime::now_utc()
+        {
+            params.not_before = params.not_before.max(after);
+        }
         let uri = if scope.is_limited() { format!("{}/{scope}", identity.uri()) } else { identity.uri() };
         parse_scoped(&uri)?;
         params.subject_alt_names.push(SanType::URI(uri.try_into()?));

@@ -245,6 +245,13 @@ impl Credentials {
         self.authorities.revoked = revoked;
     }
 
+    /// Whether [this list](Credentials::revoke) covers the certificate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_revoked_by(&self, revoked: &BTreeMap<String, i64>) -> bool {
+        revoked.get(&self.identity.uri()).is_some_and(|until| self.lifetime.validity.begin <= *until)
+    }
+
     /// Whether these credentials may reject a certificate that the `previous` ones accept.
     #[doc(hidden)]
     #[must_use]

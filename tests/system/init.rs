@@ -52,11 +52,14 @@ impl Directory {
             .collect()
     }
 
+    fn credentials(&self, folder: &str, name: &str) -> Credentials {
+        let [ca, cert, key] = ["ca.pem", &format!("{name}.pem"), &format!("{name}.key")]
+            .map(|file| self.read(&format!("{folder}/{file}")));
+        Credentials::from_pem(&ca, &cert, &key).unwrap()
+    }
+
     fn client(&self) -> Client {
-        let [ca, cert, key] =
-            ["ca.pem", "admin.pem", "admin.key"].map(|file| self.0.path("prod/admin").join(file));
-        wait(Client::connect(ConnectOptions::new(self.seeds(), Credentials::load(&ca, &cert, &key).unwrap())))
-            .unwrap()
+        wait(Client::connect(ConnectOptions::new(self.seeds(), self.credentials("admin", "admin")))).unwrap()
     }
 
     fn read(&self, file: &str) -> String {
@@ -263,11 +266,7 @@ fn revocation_ends_open_connections_and_covers_certificates_from_before_a_renewa
     prod.init("db1.example --app shop").ok();
     let _host = prod.rehearse("db1.example");
     prod.admin("status --wait 2m").ok();
-    let credentials = || {
-        let [ca, cert, key] =
-            ["ca.pem", "shop.pem", "shop.key"].map(|file| prod.read(&format!("apps/shop/etc/{file}")));
-        Credentials::from_pem(&ca, &cert, &key).unwrap()
-    };
+    let credentials = || prod.credentials("apps/shop/etc", "shop");
     let connect = |credentials: &Credentials| {
         wait(Client::connect(ConnectOptions::new(prod.seeds(), credentials.clone())))
     };
@@ -294,4 +293,72 @@ fn revocation_ends_open_connections_and_covers_certificates_from_before_a_renewa
         assert!(error.contains("revoked"), "{error}");
     }
     assert_eq!(wait(connect(&credentials()).unwrap().get("shop/cart")).unwrap().values(), ["milk"]);
+}
+
+#[test]
+fn application_gets_only_new_credentials_after_a_revocation() {
+    let prod = Directory(Place::new());
+    prod.init(&format!("{HOSTS} --app shop --prefix store: --redis-port 6390 --pipelines concurrent")).ok();
+    prod.0.write("prod/apps/shop/machines", b"app1\n");
+    let before = prod.files();
+    prod.init("--revoke shop").ok();
+    let secrets = ["token", "etc/shop.key"].map(|file| &before[&prod.0.path("prod/apps/shop").join(file)]);
+    assert!(!prod.files().values().any(|text| secrets.contains(&text)));
+    prod.init("--app shop").ok();
+    let after = prod.files();
+    let changed = before
+        .iter()
+        .filter(|(file, text)| after[*file] != **text && file.starts_with(prod.0.path("prod/apps")));
+    let changed = Vec::from_iter(changed.map(|(file, _)| file.file_name().unwrap()));
+    assert_eq!(changed, ["shop.key", "shop.pem", "tokens", "token"]);
+    assert_eq!(prod.credentials("apps/shop/etc", "shop").scope().to_string(), "store:");
+
+    prod.init("--revoke shop").ok();
+    prod.init("--app shop --redis-port 6391").ok();
+    assert!(
+        prod.read("apps/shop/etc/gateway.env")
+            .contains("'store:'\nREDIS=127.0.0.1:6391\nPIPELINES=concurrent")
+    );
+    fs::remove_dir_all(prod.0.path("prod/apps/shop")).unwrap();
+    assert!(prod.init("--app shop").ok().out.contains("keys under store:"));
+    prod.init("--revoke shop").ok();
+    prod.init("--app shop --prefix other/").ok();
+    assert!(prod.read("apps/shop/etc/gateway.env").contains("PREFIX='other/'"));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs all of 127.0.0.0/8")]
+fn revoked_admin_is_replaced_and_recent_certificates_are_covered() {
+    let prod = Directory(Place::new());
+    prod.init("db1.example").ok();
+    let _host = prod.rehearse("db1.example");
+    prod.admin("status --wait 2m").ok();
+    let works = |credentials: &Credentials| {
+        wait(Client::connect(ConnectOptions::new(prod.seeds(), credentials.clone()))).is_ok()
+    };
+    // The second round's certificate is dated seconds ago, not a day.
+    for round in ["first", "second"] {
+        let lost = prod.credentials("admin", "admin");
+        assert!(works(&lost));
+        prod.init("--revoke admin").ok();
+        eventually("the lost certificate fails", || !works(&lost));
+        let flags =
+            ["--authority", &prod.0.text("prod/authority"), "--out", &prod.0.text(&format!("prod/{round}"))];
+        prod.0.run(&[&["cert", "client", "--name", "admin", "--role", "admin"], &flags[..]].concat()).ok();
+        assert!(works(&prod.credentials("admin", "admin")) && works(&prod.credentials(round, "admin")));
+    }
+    prod.0.write("prod/settings.toml", b"revoked.'starling://client/admin/admin' = 4102444800");
+    assert!(prod.init("--renew").ok().err.contains("admin.pem is revoked"));
+}
+
+#[test]
+fn backup_job_keeps_its_retention_and_the_package_agrees_with_the_bundles() {
+    let prod = Directory(Place::new());
+    prod.init(&format!("{HOSTS} --backup nightly --keep 30")).ok();
+    prod.init("--backup nightly --keep 7").ok();
+    prod.init("--revoke nightly").ok();
+    prod.init("--backup nightly").ok();
+    assert!(prod.read("apps/nightly/etc/backup.env").ends_with("\nSTARLING_BACKUP_KEEP=7\n"));
+    let exemption = include_str!("../../deploy/debian/needrestart.conf").trim_end();
+    assert!(prod.read("hosts/192.0.2.1/install").contains(&format!("echo '{exemption}' >")));
 }

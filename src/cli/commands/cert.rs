@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use starling_transport::authority::{Authority, Issued};
 
+use super::init::load_authority;
 use crate::args::access::AccessArgs;
 use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
@@ -98,7 +99,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
 impl CertArgs {
     pub(crate) fn run(self) -> CommandResult {
         let load = |dir: &PathBuf, days: Option<i64>| -> Result<Authority, Failure> {
-            let authority = Authority::load(dir).map_err(Failure::failed)?;
+            let authority = load_authority(dir)?;
             Ok(match days {
                 Some(days) => authority.issuing_for_days(days),
                 None => authority,

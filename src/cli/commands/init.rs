@@ -11,14 +11,16 @@ mod settings;
 mod summary;
 
 use std::fs::File;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use starling_core::ring::Replicas;
 use starling_core::units;
 use starling_scenario::command;
-use starling_transport::{Authority, Identity, Role, Scope};
+use starling_transport::{Identity, Role, Scope};
 
 use self::bundles::{Directory, NOT_INSTALLED, failure};
+pub(super) use self::certificates::load_authority;
 use self::gateway::GatewayOptions;
 use self::host_list::{parse_address, parse_hosts};
 use self::layout::{HostSize, Layout};
@@ -96,18 +98,18 @@ pub(crate) struct InitArgs {
     /// Add an application, with a token and a bundle for its Redis gateway
     #[arg(long, value_name = "NAME", value_parser = parse_app_name)]
     app: Option<String>,
-    /// The key prefix that the application is limited to [default: NAME/]
-    #[arg(long, requires = "app")]
-    prefix: Option<String>,
     #[command(flatten)]
     gateway: GatewayOptions,
     /// Add a bundle with a systemd timer that takes a backup every night
     #[arg(long, value_name = "NAME", value_parser = parse_app_name, conflicts_with_all = ["app", "renew", "revoke"])]
     backup: Option<String>,
+    /// Make the backup job delete old backups, but keep at least the newest N [default: keep all]
+    #[arg(long, value_name = "N", requires = "backup", value_parser = super::backup::parse_keep)]
+    keep: Option<NonZeroUsize>,
     /// Replace the certificates and keys of all nodes, applications and the admin
     #[arg(long, conflicts_with_all = ["hosts", "replace", "app"])]
     renew: bool,
-    /// Remove an application, and revoke its token and all certificates that it has had
+    /// Revoke an application's token and all its certificates so far. With admin, replace the admin's certificate
     #[arg(long, value_name = "NAME", conflicts_with_all = ["hosts", "replace", "app", "renew"])]
     revoke: Option<String>,
     /// Run the bundles on loopback addresses of this machine: those of the named hosts and applications, or all
@@ -150,9 +152,11 @@ impl InitArgs {
         for host in &mut before.hosts {
             host.is_retired |= !directory.host(host).exists() && !is_being_replaced(&host.address);
         }
-        before.apps.retain(|app| {
-            self.app.as_ref().or(self.backup.as_ref()) != Some(&app.name) || directory.app(app).exists()
-        });
+        if let Some(name) = self.app.as_ref().or(self.backup.as_ref())
+            && directory.apps(&before).all(|app| app.name != *name)
+        {
+            before.remove_app(name);
+        }
         let mut layout = before.clone();
         let replaced = self.extend(&mut layout).map_err(Failure::Usage)?;
         let new_hosts = &layout.hosts[before.hosts.len()..];
@@ -161,14 +165,22 @@ impl InitArgs {
             layout.hosts[..before.hosts.len()].iter().filter(|host| !host.is_retired),
         )?;
         let own_settings = settings::own_names(&directory, before.active_hosts());
+        // The new certificate comes first, so that a failure cannot lock the admin out.
+        let replaces_admin = self.revoke.is_some() && layout.apps == before.apps;
+        if replaces_admin {
+            certificates::renew(&directory, &layout, certificates::admin_files(&directory))?;
+        }
         if layout != before {
             directory.update(&before, &layout, &self.gateway)?;
+        }
+        if let Some((name, keep)) = self.backup.as_ref().zip(self.keep) {
+            directory.set_backups_kept(name, keep)?;
         }
         if self.remove.is_some() {
             directory.correct_bootstrap(&before, &layout)?;
         }
         if self.renew {
-            certificates::renew(&directory, &layout)?;
+            certificates::renew(&directory, &layout, certificates::all_files(&directory, &layout))?;
         }
         scripts::update(&directory, &layout)?;
         settings::copy_to_bundles(&directory, &layout)?;
@@ -181,7 +193,7 @@ impl InitArgs {
         output::line(&format!(
             "{}\n\n{}",
             summary::table(&layout),
-            summary::next_steps(&directory, &before, &layout, &replaced, self.renew)
+            summary::next_steps(&directory, &before, &layout, &replaced, &self)
         ));
         layout
             .warning()
@@ -257,20 +269,20 @@ impl InitArgs {
             self.replace.as_ref().map(|(old, new)| layout.replace_host(old, new, size)).transpose()?;
         layout.check_separation()?;
         if let Some(name) = &self.app {
-            Scope::of_prefixes(self.prefix.clone().or_else(|| Some(name.clone())))
+            Scope::of_prefixes(self.gateway.prefix.clone().or_else(|| Some(name.clone())))
                 .map_err(|error| format!("--prefix: {error}"))?;
-            if self.gateway != GatewayOptions::default() && layout.apps.iter().any(|app| app.name == *name) {
+            if self.gateway.changes_gateway() && layout.apps.iter().any(|app| app.name == *name) {
                 return Err(format!(
                     "{name} already exists; edit apps/{name}/etc/gateway.env to change its gateway"
                 ));
             }
-            layout.add_app(name, self.prefix.as_deref())?;
+            layout.add_app(name, self.gateway.prefix.as_deref())?;
         }
         if let Some(name) = &self.backup {
             layout.add_backup(name)?;
         }
         if let Some(name) = &self.revoke {
-            layout.revoke(name, Authority::start_of_validity())?;
+            layout.revoke(name, certificates::unix_time())?;
         }
         Ok(replaced.unwrap_or_default())
     }

@@ -11,14 +11,15 @@
 //! */*/machines      where `install` has put a bundle
 //! rollout/          the progress of an unfinished rolling restart
 //! retired/          the bundles of replaced hosts
+//! revoked/NAME/     the bundle of a revoked application, without its credentials
 //! ```
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
+use std::num::NonZeroUsize;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use starling_bulk::files;
 use starling_http::tokens::{self, Grant};
@@ -27,8 +28,9 @@ use starling_transport::authority::{Authority, AuthorityError};
 use starling_transport::{Role as Access, Scope};
 use toml::Value;
 
+use super::certificates::authority;
 use super::gateway::GatewayOptions;
-use super::layout::{App, Host, Layout, Role, with_port};
+use super::layout::{ADMIN, App, Host, Layout, Role, with_port};
 use super::settings::node_files;
 use crate::commands::token;
 use crate::failure::{CommandResult, Failure};
@@ -39,7 +41,7 @@ pub(super) const HOST_ETC: &str = "/etc/starling";
 /// An empty file in a new bundle, which the `install` script deletes once it has reached the host.
 pub(super) const NOT_INSTALLED: &str = "not-installed";
 
-const LAYOUT_FILE: &str = "cluster.toml";
+pub(super) const LAYOUT_FILE: &str = "cluster.toml";
 pub(super) const PRIVATE: u32 = 0o600;
 pub(super) const EXECUTABLE: u32 = 0o700;
 
@@ -53,6 +55,11 @@ impl Directory {
 
     pub(super) fn app(&self, app: &App) -> PathBuf {
         self.0.join("apps").join(&app.name)
+    }
+
+    /// Where a revoked application's settings and machines wait for new credentials.
+    fn revoked_app(&self, app: &App) -> PathBuf {
+        self.0.join("revoked").join(&app.name)
     }
 
     /// The applications whose bundles have not been deleted.
@@ -88,7 +95,7 @@ impl Directory {
             self.create(layout)?;
         }
         // Everything that can be checked is checked before the first change.
-        self.authority()?;
+        authority(self, layout)?;
         let (hosts, apps) =
             (&layout.hosts[before.hosts.len()..], layout.apps.get(before.apps.len()..).unwrap_or_default());
         let replaced = Vec::from_iter(
@@ -125,7 +132,7 @@ impl Directory {
         apps.iter().try_for_each(|app| self.write_app(layout, app, gateway))?;
 
         let seeds = layout.seeds();
-        replace(&self.admin().join("client.toml"), &client_settings(&seeds, Path::new(""), "admin"))?;
+        replace(&self.admin().join("client.toml"), &client_settings(&seeds, Path::new(""), ADMIN))?;
         for app in self.apps(layout) {
             replace(
                 &self.app(app).join("etc/client.toml"),
@@ -155,25 +162,28 @@ impl Directory {
         Ok(())
     }
 
+    pub(super) fn set_backups_kept(&self, job: &str, keep: NonZeroUsize) -> CommandResult {
+        let text = format!(
+            "# `starling init --backup {job} --keep N` rewrites this file.\nSTARLING_BACKUP_KEEP={keep}\n"
+        );
+        replace(&self.0.join("apps").join(job).join("etc/backup.env"), &text)
+    }
+
     fn create(&self, layout: &Layout) -> CommandResult {
         create_dir(&self.0)?;
         let authority = Authority::create(&layout.cluster).map_err(Failure::failed)?;
         authority.save(&self.0.join("authority")).map_err(Failure::failed)?;
         authority
-            .issue_client("admin", Access::Admin)
-            .and_then(|issued| issued.save(&self.admin(), "admin"))
+            .issue_client(ADMIN, Access::Admin)
+            .and_then(|issued| issued.save(&self.admin(), ADMIN))
             .map_err(Failure::failed)?;
         Ok(())
-    }
-
-    pub(super) fn authority(&self) -> Result<Authority, Failure> {
-        Authority::load(&self.0.join("authority")).map_err(Failure::failed)
     }
 
     fn write_host(&self, layout: &Layout, host: &Host, tokens: &str) -> CommandResult {
         let bundle = self.host(host);
         let (authority, etc) =
-            (self.authority()?.issuing_for_hosts(vec![host.address.clone()]), bundle.join("etc"));
+            (authority(self, layout)?.issuing_for_hosts(vec![host.address.clone()]), bundle.join("etc"));
         for (name, port) in host.ports() {
             let issued = authority.issue_node(&layout.cluster, name);
             issued.and_then(|issued| issued.save(&etc, name)).map_err(Failure::failed)?;
@@ -183,15 +193,27 @@ impl Directory {
         write_new(&etc.join("tokens"), tokens, PRIVATE)
     }
 
-    /// Deletes the bundle, and removes the application's token from every host's.
+    /// Deletes the application's credentials, also from every host's bundle, and sets its bundle aside.
     fn remove_app(&self, layout: &Layout, app: &App) -> CommandResult {
         for file in layout.active_hosts().map(|host| self.host(host).join("etc/tokens")) {
             token::remove_if_present(&file, &app.name).map_err(Failure::Failed)?;
         }
-        // Certificates are dated in seconds, and the next one must not fall under the revocation.
-        std::thread::sleep(Duration::from_secs(1));
-        let bundle = self.app(app);
-        if bundle.exists() { fs::remove_dir_all(&bundle).map_err(failure("delete", &bundle)) } else { Ok(()) }
+        let (bundle, revoked) = (self.app(app), self.revoked_app(app));
+        if !bundle.exists() {
+            return Ok(());
+        }
+        let [certificate, key] = ["pem", "key"].map(|extension| format!("etc/{}.{extension}", app.name));
+        // The CA may have been replaced by the time the application returns.
+        for file in ["token", "etc/tokens", "etc/ca.pem", &certificate, &key].map(|file| bundle.join(file)) {
+            if file.exists() {
+                fs::remove_file(&file).map_err(failure("delete", &file))?;
+            }
+        }
+        if revoked.exists() {
+            fs::remove_dir_all(&revoked).map_err(failure("delete", &revoked))?;
+        }
+        create_dir(files::folder_of(&revoked))?;
+        fs::rename(bundle, &revoked).map_err(failure("create", &revoked))
     }
 
     /// Writes the gateway's bundle, and adds the application's token to every host's.
@@ -202,20 +224,29 @@ impl Directory {
         gateway: &GatewayOptions,
     ) -> CommandResult {
         let (bundle, etc) = (self.app(app), self.app(app).join("etc"));
+        let (revoked, environment) = (self.revoked_app(app), etc.join("gateway.env"));
+        // A backup job must not inherit from an application of the same name, or the other way round.
+        if revoked.exists() && revoked.join("etc/gateway.env").exists() != app.is_backup {
+            fs::rename(revoked, &bundle).map_err(failure("create", &bundle))?;
+        }
         if app.is_backup {
-            let issued = self.authority()?.issue_client(name, Access::Reader);
+            let issued = authority(self, layout)?.issue_client(name, Access::Reader);
             return issued.and_then(|issued| issued.save(&etc, name)).map(drop).map_err(Failure::failed);
         }
         let scope = Scope::of_prefixes([prefix.clone()]).map_err(Failure::failed)?;
         let issue = |authority: Authority| -> Result<_, AuthorityError> {
             authority.issue_scoped_client(name, Access::Writer, &scope)?.save(&etc, name)
         };
-        issue(self.authority()?).map_err(Failure::failed)?;
+        issue(authority(self, layout)?).map_err(Failure::failed)?;
         let (token, line) =
             tokens::generate(name, &Grant::new(Access::Writer, scope, None)).map_err(Failure::failed)?;
         write_new(&bundle.join("token"), &format!("{token}\n"), PRIVATE)?;
         write_new(&etc.join("tokens"), &line, PRIVATE)?;
-        write_new(&etc.join("gateway.env"), &gateway.environment(prefix), PRIVATE)?;
+        if !environment.exists() {
+            write_new(&environment, &GatewayOptions::default_environment(prefix), PRIVATE)?;
+        }
+        let text = fs::read_to_string(&environment).map_err(failure("read", &environment))?;
+        replace(&environment, &gateway.apply_to(&text))?;
         for file in layout.active_hosts().map(|host| self.host(host).join("etc/tokens")) {
             token::set(&file, name, &line).map_err(Failure::Failed)?;
         }

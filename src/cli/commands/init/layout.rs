@@ -20,6 +20,9 @@ const NODES_MAX: usize = 1_000;
 /// Nodes and clients are given this many hosts to contact, and discover the others.
 const SEEDS_MAX: usize = 5;
 
+/// The name in the admin's certificate.
+pub(super) const ADMIN: &str = "admin";
+
 /// The contents of `cluster.toml`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -33,6 +36,9 @@ pub(super) struct Layout {
     pub(super) hosts: Vec<Host>,
     #[serde(default)]
     pub(super) apps: Vec<App>,
+    /// Applications that were revoked, or whose bundles were deleted. They keep their prefix if they are added again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former_apps: Vec<App>,
     /// The nodes' setting of that name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) revoked: BTreeMap<String, i64>,
@@ -111,6 +117,7 @@ impl Layout {
             has_zones: false,
             hosts: Vec::new(),
             apps: Vec::new(),
+            former_apps: Vec::new(),
             revoked: BTreeMap::new(),
         }
     }
@@ -279,7 +286,9 @@ impl Layout {
                 _ => Ok(()),
             };
         }
-        let prefix = prefix.map_or_else(|| format!("{name}/"), str::to_owned);
+        let former = self.former_apps.extract_if(.., |app| app.name == name && !app.is_backup).last();
+        let prefix =
+            prefix.map(str::to_owned).or(former.map(|app| app.prefix)).unwrap_or_else(|| format!("{name}/"));
         if prefix.contains(|c: char| c == '\'' || c.is_control()) {
             return Err("a prefix cannot contain single quotes or control characters".to_owned());
         }
@@ -307,14 +316,24 @@ impl Layout {
         Ok(())
     }
 
-    /// Removes an application, and revokes its certificates unless their validity begins after `until`.
+    pub(super) fn remove_app(&mut self, name: &str) -> Option<App> {
+        let app = self.apps.extract_if(.., |app| app.name == name).next()?;
+        self.former_apps.extend(Some(app.clone()).filter(|app| !app.is_backup));
+        Some(app)
+    }
+
+    /// Revokes the certificates of the admin, or of an application, which it removes. Those whose validity begins
+    /// after `until` are not affected.
     pub(super) fn revoke(&mut self, name: &str, until: i64) -> Result<(), String> {
-        let Some(app) = self.apps.extract_if(.., |app| app.name == name).next() else {
-            return Err(format!("the cluster has no application {name}"));
+        let access = match self.remove_app(name) {
+            Some(app) if app.is_backup => Access::Reader,
+            Some(_) => Access::Writer,
+            None if name == ADMIN => Access::Admin,
+            None => return Err(format!("the cluster has no application {name}")),
         };
-        let identity = Identity::client(if app.is_backup { Access::Reader } else { Access::Writer }, name)
-            .map_err(|error| error.to_string())?;
-        self.revoked.insert(identity.uri(), until);
+        let identity = Identity::client(access, name).map_err(|error| error.to_string())?;
+        let known = self.revoked.entry(identity.uri()).or_insert(until);
+        *known = until.max(*known);
         Ok(())
     }
 

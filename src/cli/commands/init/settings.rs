@@ -1,6 +1,6 @@
 //! The settings that all nodes share: checks them, and copies them into the bundles.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -100,8 +100,7 @@ pub(super) fn copy_to_bundles(directory: &Directory, layout: &Layout) -> Command
         replace(&file, TEMPLATE)?;
     }
     let mut table: Table = load_toml(&file).map_err(Failure::failed)?;
-    let of_apps = Settings { revoked: layout.revoked.clone(), ..Settings::default() };
-    let revoked = Settings::load(&file).map_err(Failure::failed)?.or(of_apps).revoked;
+    let revoked = revoked(directory, layout)?;
     if !revoked.is_empty() {
         table.insert("revoked".to_owned(), revoked.into());
     }
@@ -110,6 +109,15 @@ pub(super) fn copy_to_bundles(directory: &Directory, layout: &Layout) -> Command
     copies
         .filter(|copy| !fs::read_to_string(copy).is_ok_and(|old| old == text))
         .try_for_each(|copy| replace(&copy, &text))
+}
+
+/// The revocations of `--revoke`, and those in the shared settings.
+pub(super) fn revoked(directory: &Directory, layout: &Layout) -> Result<BTreeMap<String, i64>, Failure> {
+    let (file, of_init) =
+        (directory.0.join(FILE), Settings { revoked: layout.revoked.clone(), ..Settings::default() });
+    let shared =
+        if file.exists() { Settings::load(&file).map_err(Failure::failed)? } else { Settings::default() };
+    Ok(shared.or(of_init).revoked)
 }
 
 /// The settings in the nodes' own files.

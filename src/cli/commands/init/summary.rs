@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::InitArgs;
 use super::bundles::Directory;
 use super::layout::{App, Layout, Role};
 use crate::output::Columns;
@@ -27,7 +28,7 @@ pub(super) fn next_steps(
     before: &Layout,
     layout: &Layout,
     replaced: &[(String, String)],
-    has_renewed: bool,
+    args: &InitArgs,
 ) -> String {
     let quoted = |path: PathBuf| shell_words::quote(&path.display().to_string()).into_owned();
     let install = quoted(directory.0.join("install"));
@@ -36,22 +37,26 @@ pub(super) fn next_steps(
         (&layout.hosts[before.hosts.len()..], layout.apps.get(before.apps.len()..).unwrap_or_default());
     let install_app = |app: &App| format!("  {install} {}=MACHINE    # the machine that runs it", app.name);
     if let Some(app) = before.apps.iter().find(|app| !layout.apps.contains(app)) {
-        let flags = if app.is_backup {
-            format!("--backup {}", app.name)
-        } else {
-            format!("--app {} --prefix {}", app.name, shell_words::quote(&app.prefix))
-        };
         return format!(
-            "The data stays, and {flags} issues new credentials. The old ones work until you run:\n  {install}"
+            "The data and settings stay, and --{} {} issues new credentials. The old ones work until you run:\n  {install}",
+            if app.is_backup { "backup" } else { "app" },
+            app.name
         );
     }
-    if has_renewed {
+    if layout.revoked != before.revoked {
+        let folder = quoted(directory.admin());
+        return format!("{folder} has a new certificate. The old ones work until you run:\n  {install}");
+    }
+    if args.renew {
         let unplaced = directory.apps(layout).filter(|app| !directory.app(app).join("machines").exists());
         let more = String::from_iter(unplaced.map(|app| format!("\n{}", install_app(app))));
         return format!("All certificates were renewed. No restart is needed. Next, run:\n  {install}{more}");
     }
     if layout == before {
-        return "Nothing was added.".to_owned();
+        return match args.keep {
+            Some(keep) => format!("The job will keep {keep} backups. Next, run:\n  {install}"),
+            None => "Nothing was added.".to_owned(),
+        };
     }
     let mut lines = Vec::new();
     let has_new_size = !before.hosts.is_empty() && layout.initial_nodes() != before.initial_nodes();
