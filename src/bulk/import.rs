@@ -26,6 +26,7 @@ mod dry_run;
 mod layout;
 mod load;
 mod low_water_mark;
+mod other_tools;
 mod parse;
 mod queue;
 mod records;
@@ -99,6 +100,17 @@ impl Importer {
         let name =
             if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
         let layout = layout::detect(&mut window, &self.layout, &name, say)?;
+        if self.base64 && layout.is_json() {
+            say(format!(
+                r#"--base64 has no effect, because {name} is JSON; write binary data as {{"base64":"..."}}"#
+            ));
+        }
+        if self.layout.encoding.is_some_and(|given| given != source.encoding) {
+            let marked = source.encoding.name();
+            say(format!(
+                "--encoding has no effect, because {name} starts with the byte-order mark of {marked}"
+            ));
+        }
         let mut records = Records::new(window, layout, source.encoding, self.base64, self.layout.trim);
         records.prefix.clone_from(&self.prefix);
         records.keeps_trailing_tabs = self.layout.format == Some(Format::Tsv);

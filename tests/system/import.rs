@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::program::{Node, Place, Ran, eventually, signal};
+use crate::program::{Node, Place, Ran, eventually, is_installed, signal};
 
 /// A cluster of one node, and a directory for files.
 struct ImportTest {
@@ -388,4 +388,40 @@ fn dry_run_shows_the_first_records_and_every_warning_without_a_cluster() {
     let lines = place.run(&["import", &file, "--dry-run", "--json"]).json_lines();
     assert_eq!(lines[0], json!({"line": 3, "key": "k0", "value": "v", "expires_at_ms": null}));
     assert_eq!((&lines[10]["records"], &lines[10]["written"]), (&json!(22), &json!(0)));
+}
+
+#[test]
+fn exports_of_other_stores_are_recognised_and_the_manuals_recipes_convert_them() {
+    if !is_installed(&["jq", "--version"], "apt install jq") {
+        return;
+    }
+    let test = ImportTest::new();
+    let recipes = include_str!("../../docs/applications/import.md")
+        .lines()
+        .filter(|line| line.contains("| starling import -"));
+    let files = ["consul.json", "etcd.json", "dynamodb.json", "cassandra.csv"];
+    assert_eq!(recipes.clone().count(), files.len());
+    for (recipe, file) in recipes.zip(files) {
+        let warning = test.place.run(&["import", &format!("tests/golden/exports/{file}"), "--dry-run"]).err;
+        let advice = recipe.strip_prefix("jq").map_or("Cassandra", |rest| rest.split_once(file).unwrap().0);
+        assert!(warning.contains(advice), "{file}: {warning}");
+
+        let recipe = recipe.replace("starling import", "\"$0\" import");
+        let line = format!("cd tests/golden/exports && {recipe} --prefix {file}/ --connect {}", test.address);
+        let shell = test.place.command_of("sh".as_ref(), &["-c", &line, env!("CARGO_BIN_EXE_starling")]);
+        assert_eq!(Place::run_command(shell, "").ok().err, "", "{file}");
+        for (key, value) in [("empty", ""), ("host", "db.example"), ("motd", "say \"hi\", C:\\new\nnaïve ☃")]
+        {
+            assert_eq!(test.get(&format!("{file}/{key}")), json!([value]), "{file}");
+        }
+    }
+}
+
+#[test]
+fn options_without_effect_cause_a_warning() {
+    let test = ImportTest::new();
+    let ran = test.import("a.json", br#"{"key":"k","value":"dg=="}"#, &["--base64"]).ok();
+    assert!(ran.err.contains("--base64 has no effect") && test.get("k") == json!(["dg=="]), "{}", ran.err);
+    let ran = test.import("a.tsv", "\u{feff}k\tv\n".as_bytes(), &["--encoding", "latin1"]).ok();
+    assert!(ran.err.contains("--encoding has no effect"), "{}", ran.err);
 }

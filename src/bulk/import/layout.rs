@@ -57,6 +57,12 @@ pub(super) enum Layout {
     Objects,
 }
 
+impl Layout {
+    pub(super) fn is_json(&self) -> bool {
+        matches!(self, Layout::ObjectLines | Layout::Objects)
+    }
+}
+
 /// How much of the input is examined.
 const SAMPLE_BYTES: usize = 64 << 10;
 
@@ -188,7 +194,7 @@ fn looks_like_json(text: &[u8], first: &Range<usize>, named: Option<Format>) -> 
 /// the first line ends inside an object, objects may span several lines.
 fn json(window: &mut Window, line: &Range<usize>) -> std::io::Result<Layout> {
     let first = &window.text()[line.clone()];
-    if parse::object(first, |_| {}).is_ok() {
+    if parse::object(first, |_, _| {}).is_ok() {
         return Ok(Layout::ObjectLines);
     }
     if first.trim_ascii_start().starts_with(b"[") {

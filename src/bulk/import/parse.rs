@@ -12,6 +12,7 @@ use starling_core::time::WallTime;
 use starling_text::map::FieldJson;
 use starling_text::{Text, parse_bytes};
 
+use super::other_tools;
 use super::rows::Cells;
 use super::table::Table;
 
@@ -202,8 +203,8 @@ fn map_fields(raw: &str, start: usize, expires: Option<SystemTime>) -> Result<Ve
 }
 
 /// Parses `{"key":K,"value":V}` or `{"key":K,"fields":[...]}`, and calls `ignore` with the name of each field
-/// that it does not use.
-pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyValue, ParseError> {
+/// that it does not use, and with the record's value.
+pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str, &[u8])) -> Result<KeyValue, ParseError> {
     let text = std::str::from_utf8(text)
         .map_err(|error| ParseError::new("invalid UTF-8").at(error.valid_up_to()))?;
     let wrong = |error: serde_json::Error| ParseError::of_json(&error, text, 0);
@@ -216,9 +217,10 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
             *field = others.extract_if(.., |name, _| is_wanted(name)).next().map(|(_, raw)| raw);
         }
     }
+    let advice = others.keys().find_map(|name| other_tools::of_container(name)).unwrap_or(FIELDS);
     let missing = |field: &str| {
         let end = text.trim_end().len().saturating_sub(1);
-        ParseError::new(format!("missing field `{field}`")).at(end).advise(FIELDS)
+        ParseError::new(format!("missing field `{field}`")).at(end).advise(advice)
     };
     let key = key.ok_or_else(|| missing("key"))?;
     let bytes = |field: &str, raw: &RawValue| {
@@ -255,7 +257,7 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
             KeyValue { fields, ..checked(bytes("key", key)?, Bytes::new())? }
         }
     };
-    others.keys().for_each(|name| ignore(name));
+    others.keys().for_each(|name| ignore(name, &record.value));
     Ok(record)
 }
 
@@ -293,7 +295,7 @@ mod tests {
 
     #[test]
     fn object_must_have_a_key_and_a_value() {
-        let json = |text: &str| object(text.as_bytes(), |_| {});
+        let json = |text: &str| object(text.as_bytes(), |_, _| {});
         assert_eq!(json(r#"{"key":"k","value":"v","size":3}"#), two("k", "v"));
         assert_eq!(json(r#"{"KEY":1,"key":"k","value":"v","Value":7,"VALUE":8}"#), two("k", "v"));
         assert_eq!(json(r#"{"Key":"k","VALUE":"v"}"#), two("k", "v"));

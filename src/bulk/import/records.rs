@@ -3,6 +3,7 @@
 use memchr::memchr;
 
 use super::layout::Layout;
+use super::other_tools;
 use super::parse::{self, KeyValue, ParseError};
 use super::rows::{Cells, RowEnd, RowScan};
 use super::source::Encoding;
@@ -194,7 +195,7 @@ impl Records {
                 record
             }),
             Layout::ObjectLines | Layout::Objects => {
-                parse::object(text, |name| self.warnings.ignore_field(line, name))
+                parse::object(text, |name, value| self.warnings.ignore_field(line, name, value))
             }
             Layout::Table(table) => {
                 self.cells.split(text);
@@ -202,6 +203,7 @@ impl Records {
                     return Ok(None);
                 }
                 if table.quoted {
+                    self.warnings.other_tool(line, other_tools::of_csv_row(text, table.delimiter));
                     self.warnings.check_cell(line, self.cells.get(table.key));
                     self.warnings.check_cell(line, self.cells.get(table.value));
                 }
@@ -280,6 +282,7 @@ impl Records {
         let end = memchr(b'\n', text).map_or(text.len(), |feed| feed + 1);
         let quotes = text[..end].iter().filter(|byte| **byte == b'"').count();
         self.is_unparsable = quotes % 2 == 1 || at >= end;
+        self.warnings.other_tool(self.line(), other_tools::of_csv_row(&text[..end], delimiter));
         let fault = ParseError::new(
             "unexpected text after the closing quote; to include a quote in a cell, double it",
         );

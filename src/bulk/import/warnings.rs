@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use super::layout::Layout;
+use super::other_tools;
 use super::parse::{EXPIRY, KeyValue, without_padding};
 
 /// The maximum number of ignored fields to report by name. A file may use different names in every record.
@@ -23,6 +24,7 @@ enum Kind {
     ValuePadding,
     Heading,
     EarlyExpiry,
+    OtherTool,
 }
 
 #[derive(Default)]
@@ -48,10 +50,10 @@ impl Warnings {
             "expires_at_ms is in the early 1970s, so records like this one are skipped as expired; it counts milliseconds \
              since 1970, not seconds or a duration",
         );
-        if is_base64 {
+        let is_json = layout.is_json();
+        if is_base64 && !is_json {
             return;
         }
-        let is_json = matches!(layout, Layout::ObjectLines | Layout::Objects);
         let keeps_quotes = !is_json && !matches!(layout, Layout::Table(table) if table.quoted);
         warn(
             Kind::Quotes,
@@ -83,6 +85,14 @@ impl Warnings {
             !is_json && key.eq_ignore_ascii_case(b"key") && value.eq_ignore_ascii_case(b"value"),
             "this looks like a repeated header, but is stored as a record",
         );
+        self.other_tool(line, other_tools::of_value(value));
+    }
+
+    /// Gives a warning from [`other_tools`], if there is one.
+    pub(super) fn other_tool(&mut self, line: u64, warning: Option<&str>) {
+        if let Some(warning) = warning.filter(|_| self.given.insert(Kind::OtherTool)) {
+            self.pending.push(format!("line {line}: {warning}"));
+        }
     }
 
     pub(super) fn drop_trailing_tabs(&mut self, line: u64) {
@@ -101,8 +111,11 @@ impl Warnings {
         }
     }
 
-    /// Reports a JSON field that is not imported.
-    pub(super) fn ignore_field(&mut self, line: u64, name: &str) {
+    /// Reports a JSON field that is not imported. `value` is the record's.
+    pub(super) fn ignore_field(&mut self, line: u64, name: &str, value: &[u8]) {
+        if !self.given.contains(&Kind::OtherTool) {
+            self.other_tool(line, other_tools::of_field(name, value));
+        }
         if self.fields.len() > FIELDS_MAX || self.fields.contains(name) {
             return;
         }

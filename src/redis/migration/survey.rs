@@ -2,6 +2,9 @@
 
 use crate::resp::Reply;
 
+/// A primary pings its replicas every 10 s by default. They report their link as up for 60 s, or for `repl-timeout`.
+const PRIMARY_SILENCE_MAX_SECONDS: i64 = 25;
+
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The size of the database, if the server reports it.
@@ -22,12 +25,21 @@ impl Survey {
         };
         let info = String::from_utf8_lossy(info);
         let fields = || info.lines().filter_map(|line| line.split_once(':'));
-        if fields().any(|field| field == ("master_link_status", "down")) {
-            return Err(
-                "the server is a replica that has lost its primary, so its data may be stale; import from \
-                        the primary, or promote this server with REPLICAOF NO ONE"
-                    .to_owned(),
-            );
+        let field = |wanted| fields().find_map(|(name, value)| (name == wanted).then_some(value));
+        if let Some(link) = field("master_link_status") {
+            let silence =
+                field("master_last_io_seconds_ago").and_then(|seconds| seconds.parse().ok()).unwrap_or(0);
+            if link == "down" || silence > PRIMARY_SILENCE_MAX_SECONDS {
+                let why = match link {
+                    "down" => "has lost its primary".to_owned(),
+                    _ => format!("has not heard from its primary for {silence} s"),
+                };
+                return Err(format!(
+                    "the server is a replica that {why}, so its data may be stale; import from the primary, or promote \
+                     this server with REPLICAOF NO ONE"
+                ));
+            }
+            survey.warn("the server is a replica, so its data may be stale; for the final copy, import from the primary");
         }
         if fields().any(|field| {
             matches!(field, ("cluster_enabled", "1") | ("redis_mode" | "server_mode", "cluster"))
@@ -74,15 +86,20 @@ mod tests {
     #[test]
     fn shards_and_the_field_ttls_of_the_imported_database_cause_warnings() {
         let warnings = |info: &str| Survey::of(&Reply::text(info), 0).unwrap().warnings;
-        assert!(
-            warnings("master_link_status:up\r\ncluster_enabled:0\r\ndb0:keys=5,subexpiry=0\r\n").is_empty()
-        );
+        assert!(warnings("role:master\r\ncluster_enabled:0\r\ndb0:keys=5,subexpiry=0\r\n").is_empty());
         for (info, expected) in [
+            ("master_link_status:up\r\nmaster_last_io_seconds_ago:9\r\n", "may be stale"),
             ("redis_mode:cluster\r\ncluster_enabled:1\r\n", "one shard"),
             ("db0:keys=5,expires=0,avg_ttl=0,subexpiry=2\r\n", "2 hashes"),
             ("db1:keys=5,expires=0,avg_ttl=0,subexpiry=2\r\n", "database 1 has 5 keys"),
         ] {
             assert!(matches!(&warnings(info)[..], [only] if only.contains(expected)), "{info}");
         }
+    }
+
+    #[test]
+    fn replica_of_a_silent_primary_is_refused() {
+        let info = Reply::text("master_link_status:up\r\nmaster_last_io_seconds_ago:40\r\n");
+        assert!(Survey::of(&info, 0).unwrap_err().contains("for 40 s"));
     }
 }

@@ -13,7 +13,7 @@ const PORT_DEFAULT: u16 = 6379;
 /// Displays without its credentials. Errors never quote them either.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Url {
-    pub(super) has_tls: bool,
+    pub has_tls: bool,
     pub(super) user: Option<Bytes>,
     pub password: Option<Bytes>,
     /// Without the brackets of an IPv6 address.

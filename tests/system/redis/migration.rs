@@ -116,8 +116,12 @@ fn import_that_may_miss_data_says_so() {
     source.check("HSET h f v; HEXPIRE h 600 FIELDS 1 f; ACL SETUSER app on >pw ~* +@read", "+OK");
     assert!(import("").ok().err.contains("1 hashes have fields with a TTL"));
     assert!(import("app:pw@").ok().err.contains("refused INFO"));
-    primary.connect().check("CONFIG SET requirepass unknown", "+OK");
+    primary.connect().check("CONFIG SET repl-diskless-sync-delay 0", "+OK");
     source.check(&format!("REPLICAOF 127.0.0.1 {}", primary.port), "+OK");
+    eventually("the replica is in sync", || source.run("INFO").text().contains("master_link_status:up"));
+    assert!(import("").ok().err.contains("is a replica, so its data may be stale"));
+    drop(primary);
+    eventually("the link is down", || source.run("INFO").text().contains("master_link_status:down"));
     import("").failed(1, "lost its primary");
 }
 

@@ -46,6 +46,11 @@ impl RedisArgs {
         let mut url: Url = url.parse().map_err(Failure::Usage)?;
         let from_environment = std::env::var_os("REDISCLI_AUTH").filter(|password| !password.is_empty());
         url.password = url.password.or(from_environment.map(|password| password.into_vec().into()));
+        if !url.has_tls && self != RedisArgs::default() {
+            eprintln!(
+                "warning: the --source options have no effect, because redis:// does not use TLS; use rediss://"
+            );
+        }
         let tls = TlsOptions {
             ca: self.source_ca,
             identity: self.source_cert.zip(self.source_key),
