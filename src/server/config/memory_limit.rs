@@ -12,15 +12,26 @@ fn read(root: &Path) -> Option<u64> {
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
-            "memory" => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (mount, names) = match controllers {
+            // Above `memory.high`, the kernel throttles a process until it all but stops.
+            "" => ("sys/fs/cgroup", ["memory.max", "memory.high"]),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                ("sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"])
+            }
             _ => return None,
         };
-        let files = Path::new(group).ancestors().map(|group| root.join(mount).join(group).join(file));
-        files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+        let files = Path::new(group)
+            .ancestors()
+            .flat_map(|group| names.map(|name| root.join(mount).join(group).join(name)));
+        files.filter_map(|file| limit_in(&fs::read_to_string(file).ok()?)).min()
     };
     groups.lines().filter_map(limit_of).min()
+}
+
+/// `memory.stat` has a line that includes the ancestors that a container cannot see. Other files hold one number.
+fn limit_in(text: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    line.unwrap_or(text).trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -45,6 +56,12 @@ mod tests {
         assert_eq!(limit("0::/a/b/c\n", &nested), Some(5));
         let version_1 = "5:cpu,cpuacct:/docker/1f\n4:memory:/docker/1f\n0::/\n";
         assert_eq!(limit(version_1, &[("memory/memory.limit_in_bytes", "9\n")]), Some(9));
+        assert_eq!(limit("0::/a\n", &[("a/memory.max", "max\n"), ("a/memory.high", "6\n")]), Some(6));
+        let hidden_parent = [
+            ("memory/memory.limit_in_bytes", "9\n"),
+            ("memory/memory.stat", "rss 1\nhierarchical_memory_limit 8\n"),
+        ];
+        assert_eq!(limit("4:cpu,memory:/ecs/task\n", &hidden_parent), Some(8));
         assert_eq!(limit("nonsense", &[]), None);
     }
 }
