@@ -316,13 +316,26 @@ impl Settings {
     /// The data directory, which is the only required setting.
     pub fn data(&self) -> Result<&Path, ConfigError> {
         let reason = "a data directory is required: use --data DIR".to_owned();
-        self.data.as_deref().ok_or(ConfigError::Setting { setting: "data", reason })
+        self.data
+            .as_deref()
+            .filter(|path| !path.as_os_str().is_empty())
+            .ok_or(ConfigError::Setting { setting: "data", reason })
     }
 
     /// Validates all settings and fills in the defaults. Also does the first lookup of host names.
     pub fn resolve(self) -> Result<ServerConfig, ConfigError> {
         let setting = |setting, reason: String| ConfigError::Setting { setting, reason };
         let data = self.data()?.to_owned();
+        let files = [
+            ("ca", &self.ca),
+            ("cert", &self.cert),
+            ("key", &self.key),
+            ("secrets", &self.secrets),
+            ("http.tokens", &self.http.tokens),
+        ];
+        if let Some((name, _)) = files.iter().find(|(_, file)| file.as_deref() == Some(Path::new(""))) {
+            return Err(setting(name, "the path is empty; name a file, or remove the setting".to_owned()));
+        }
         let listen = listen_address("listen", self.listen.as_deref().unwrap_or(ADDRESS_DEFAULT), NODE_PORT)?;
         let advertise = self.advertise.unwrap_or_default();
         let names = HostNames::new(&self.seeds.unwrap_or_default(), &advertise, listen, Resolver::default())?;

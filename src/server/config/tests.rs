@@ -213,3 +213,15 @@ fn advertised_address_of_either_family_may_have_brackets() {
         assert_eq!(config.node.addresses, [SocketAddr::new(ip.parse().unwrap(), 7_400)]);
     }
 }
+
+#[test]
+fn empty_paths_are_refused_by_name() {
+    for name in ["data", "ca", "cert", "key", "secrets", "http.tokens"] {
+        let data = if name == "data" { "" } else { "data = 'd'" };
+        let settings: Settings = toml::from_str(&format!("{data}\n{name} = ''")).unwrap();
+        assert!(
+            matches!(settings.resolve(), Err(ConfigError::Setting { setting, .. }) if setting == name),
+            "{name}"
+        );
+    }
+}
