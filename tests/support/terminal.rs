@@ -43,6 +43,17 @@ impl AtTerminal {
 
     /// Runs the binary with `TERM` set to `kind`.
     pub(crate) fn run_at(kind: &str, place: &Place, arguments: &[&str]) -> AtTerminal {
+        AtTerminal::spawn(Command::new(env!("CARGO_BIN_EXE_starling")), kind, place, arguments)
+    }
+
+    /// Runs the binary so that a hang-up sends it no signal, as under `sudo`.
+    pub(crate) fn run_without_sighup(place: &Place, arguments: &[&str]) -> AtTerminal {
+        let shell =
+            Command::new("sh").args(["-c", r#"trap '' HUP; exec "$0" "$@""#, env!("CARGO_BIN_EXE_starling")]);
+        AtTerminal::spawn(shell, "xterm", place, arguments)
+    }
+
+    fn spawn(program: Command, kind: &str, place: &Place, arguments: &[&str]) -> AtTerminal {
         let_children_receive_ctrl_c();
         let (pty, pts) = pty_process::blocking::open().unwrap();
         pty.resize(pty_process::Size::new(50, 200)).unwrap();
@@ -50,7 +61,7 @@ impl AtTerminal {
         let before = tcgetattr(&pty).unwrap();
         let temporary = place.path("tmp");
         std::fs::create_dir_all(&temporary).unwrap();
-        let command = Command::new(env!("CARGO_BIN_EXE_starling"))
+        let command = program
             .args(arguments)
             .env("STARLING_CONFIG_DIR", place.path("config"))
             .env("TMPDIR", temporary)
@@ -58,6 +69,10 @@ impl AtTerminal {
         let _pts = pts.as_fd().try_clone_to_owned().unwrap();
         let child = command.spawn(pts).unwrap();
         AtTerminal { child, pty, _pts, before, shown: Vec::new(), seen: 0 }
+    }
+
+    pub(crate) fn resize(&self, rows: u16, columns: u16) {
+        self.pty.resize(pty_process::Size::new(rows, columns)).unwrap();
     }
 
     /// Types `keys` all at once.

@@ -6,7 +6,6 @@ mod screen;
 mod tables;
 
 use std::io::{IsTerminal, stdin, stdout};
-use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
@@ -56,21 +55,18 @@ pub(crate) struct TopArgs {
 impl TopArgs {
     pub(crate) fn run(self) -> CommandResult {
         let session = Session::open(connector(&self.connection)?).map_err(Failure::failed)?;
-        let mut reports = reports(session);
+        let reports = reports(session);
         let has_terminal =
             stdin().is_terminal() && stdout().is_terminal() && std::env::var("TERM").as_deref() != Ok("dumb");
         if has_terminal && !self.once && !self.json {
-            // A node that is down delays a report, but must not delay the keys.
-            let (sender, receiver) = sync_channel(0);
-            std::thread::spawn(move || reports.try_for_each(|report| sender.send(report).ok()));
-            return screen::show(&receiver)
+            return screen::show(reports)
                 .map_err(|error| Failure::Failed(format!("cannot use the terminal: {error}")));
         }
         for report in reports {
             output::line(&if self.json {
                 to_line(&report)
             } else {
-                tables::render(&report, ROWS_MAX) + "\n"
+                tables::render(&report, ROWS_MAX, usize::MAX) + "\n"
             });
             if self.once {
                 let has_answer = report.nodes.iter().any(|node| node.error.is_none());

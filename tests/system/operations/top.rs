@@ -6,7 +6,7 @@ use starling::client::Level;
 use super::Writer;
 use crate::deployment::Cluster;
 use crate::lab::poll;
-use crate::program::{Place, wait};
+use crate::program::{Place, Process, wait};
 use crate::terminal::AtTerminal;
 
 fn row<'a>(table: &'a Value, column: &str, text: &str) -> Option<&'a Value> {
@@ -61,4 +61,22 @@ fn live_view_shows_a_key_as_text_and_restores_the_terminal() {
     top.type_keys("q");
     top.see("\x1b[?1049l");
     assert!(top.ends().success());
+}
+
+#[test]
+fn live_view_works_at_any_size_and_interactive_commands_end_with_their_terminal() {
+    let place = Place::new();
+    let (_node, address) = place.lone_node();
+    let mut top = AtTerminal::run_without_sighup(&place, &["top", "--connect", &address]);
+    for (rows, columns) in [(0, 0), (1, 1), (2, 200)] {
+        top.resize(rows, columns);
+        top.see("round trips");
+    }
+    top.see("q quits");
+    let mut shell = AtTerminal::run_without_sighup(&place, &["shell", "--connect", &address]);
+    shell.see("> ");
+    for terminal in [top, shell] {
+        let mut process = Process(terminal.hang_up());
+        poll("the command exits", || process.0.try_wait().unwrap());
+    }
 }

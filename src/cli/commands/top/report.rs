@@ -117,6 +117,14 @@ impl Report {
         report.largest_keys.extend(highest(large_keys).map(|(key, bytes)| LargeKeyRow { key, bytes }));
         report
     }
+
+    /// Orders the nodes by whether they fail, and then by their longest delay.
+    pub(super) fn put_worst_nodes_first(&mut self) {
+        self.nodes.sort_by_key(|row| {
+            let delays = row.round_trip_micros.values().chain(&row.p99_micros).chain([&row.sync_micros]);
+            Reverse((row.error.is_some(), row.errors_per_second > 0.0, delays.max().copied()))
+        });
+    }
 }
 
 fn highest(keys: BTreeMap<Bytes, u64>) -> impl Iterator<Item = (String, u64)> {
