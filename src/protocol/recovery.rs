@@ -78,6 +78,8 @@ pub enum Event {
         slot: Slot,
         /// The number of corrupt records dropped.
         dropped: u64,
+        /// Whether only the other replicas know if the slot's last GC round was committed.
+        are_epochs_in_doubt: bool,
     },
     /// The removal of the slot's corrupt records is durable.
     DropDurable(Slot),
@@ -220,8 +222,11 @@ impl Recovery {
                     self.act_on_slots(now, env, out);
                 }
             }
-            Event::CorruptDropped { slot, dropped } => {
+            Event::CorruptDropped { slot, dropped, are_epochs_in_doubt } => {
                 self.counts.records_dropped += dropped;
+                if are_epochs_in_doubt {
+                    self.slots.apply(slot, SlotEvent::EpochsInDoubt);
+                }
                 self.slots.apply(slot, SlotEvent::DropLogged);
             }
             Event::DropDurable(slot) => {

@@ -149,7 +149,12 @@ impl Node {
             DiskReply::CorruptDropped { ticket, lsn, dropped } => {
                 self.membership.runs_mut().on_own_write(lsn);
                 if let Some(DiskPurpose::DropCorrupt(slot)) = self.disk_tracker.take_purpose(ticket) {
-                    self.notify_recovery(now, recovery::Event::CorruptDropped { slot, dropped }, out);
+                    let epochs = self.gc_table.newest(slot);
+                    let is_shared =
+                        self.view.as_ref().is_none_or(|view| view.slot(slot).read_set().len() > 1);
+                    let are_epochs_in_doubt = is_shared && epochs.raised > epochs.committed;
+                    let event = recovery::Event::CorruptDropped { slot, dropped, are_epochs_in_doubt };
+                    self.notify_recovery(now, event, out);
                     self.wait_for_sync(now, lsn, SyncWaiter::CorruptDropped(slot), out);
                 }
             }

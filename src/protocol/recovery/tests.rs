@@ -102,7 +102,10 @@ fn corruption_is_persisted_and_announced_before_records_are_dropped_and_rebuilt(
     assert_eq!(harness.handle(Event::MembersChanged), [], "the generation is not durable yet");
     harness.membership = membership(&harness.config, 1);
     assert_eq!(harness.handle(Event::MembersChanged), [Effect::DropCorrupt(slot(1))]);
-    assert_eq!(harness.handle(Event::CorruptDropped { slot: slot(1), dropped: 3 }), []);
+    assert_eq!(
+        harness.handle(Event::CorruptDropped { slot: slot(1), dropped: 3, are_epochs_in_doubt: false }),
+        []
+    );
     assert!(matches!(harness.handle(Event::DropDurable(slot(1)))[..], [Effect::SaveSlots(Some(_))]));
     assert_eq!(harness.recovery.slots().status(slot(1)), SlotStatus::Rebuilding);
     harness.handle(Event::SlotsSaved);

@@ -23,7 +23,7 @@
 //!
 //! | condition | set by | cleared by |
 //! | --- | --- | --- |
-//! | *unfenced*: an old process of this node may still be running on the lost disk, and acting as the same replica under the old generation. The slot's GC epochs are unknown too | recovering without the disk | `Fenced`: enough other replicas have seen the new generation that the old process cannot reach a quorum, and have sent the epochs |
+//! | *unfenced*: an old process of this node may still be running on the lost disk, and acting as the same replica under the old generation. Or the slot's GC epochs may be too low | recovering without the disk, or `EpochsInDoubt` | `Fenced`: enough other replicas have seen the new generation that the old process cannot reach a quorum, and have sent the epochs |
 //! | *unconfirmed*: the data directory may be a stale copy | starting from an existing data directory | `Confirmed`: enough members have confirmed that the directory is up to date |
 //!
 //! The stage and the conditions together determine how requests are handled:
@@ -84,6 +84,9 @@ pub enum SlotEvent {
     DropLogged,
     /// That log group is synced.
     DropDurable,
+    /// The node does not know the outcome of a GC round that it agreed to. The dropped records may have been
+    /// all that kept it from merging older copies, which the other replicas can no longer supersede.
+    EpochsInDoubt,
     /// The slot has been rebuilt from the other replicas.
     Rebuilt,
     /// This node is not a replica of the slot, so there is nothing to rebuild.
@@ -100,7 +103,8 @@ pub enum SlotEvent {
 pub struct SlotState {
     /// How far the slot has recovered from a loss.
     pub stage: RecoveryStage,
-    /// An old process of this node might still be serving the slot. Never true in stage `Intact`.
+    /// An old process of this node might still be serving the slot, or its GC epochs may be too low. Never true in
+    /// stage `Intact`.
     pub is_unfenced: bool,
     /// The members have not yet confirmed that the data directory is up to date.
     pub is_unconfirmed: bool,
@@ -133,6 +137,7 @@ impl SlotState {
             (SlotEvent::NotReplicated, Rebuilding) => Intact,
             (_, unchanged) => unchanged,
         };
+        self.is_unfenced |= event == SlotEvent::EpochsInDoubt;
         self.is_unfenced &= event != SlotEvent::Fenced && self.stage != Intact;
         self.is_unconfirmed &= !matches!(event, SlotEvent::Confirmed | SlotEvent::NotReplicated);
         self
@@ -335,7 +340,7 @@ impl SlotTable {
         &self.corrupt
     }
 
-    /// The slots that an old process of this node might still be serving.
+    /// The slots that wait for the other replicas to confirm the amnesia generation and send their GC epochs.
     #[must_use]
     pub fn unfenced(&self) -> &SlotSet {
         &self.unfenced

@@ -64,6 +64,7 @@ fn transitions_match_the_state_table() {
         (SlotEvent::DropDurable, [Intact, Corrupt, Announced, Rebuilding, Rebuilding]),
         (SlotEvent::Rebuilt, [Intact, Corrupt, Announced, CorruptDropped, Intact]),
         (SlotEvent::NotReplicated, [Intact, Corrupt, Announced, CorruptDropped, Intact]),
+        (SlotEvent::EpochsInDoubt, STAGES),
         (SlotEvent::Fenced, STAGES),
         (SlotEvent::Confirmed, STAGES),
     ];
@@ -74,7 +75,9 @@ fn transitions_match_the_state_table() {
             let stage = if event == SlotEvent::Rebuilt && is_closed { before.stage } else { stages[at] };
             let expected = SlotState {
                 stage,
-                is_unfenced: before.is_unfenced && event != SlotEvent::Fenced && stage != Intact,
+                is_unfenced: (before.is_unfenced || event == SlotEvent::EpochsInDoubt)
+                    && event != SlotEvent::Fenced
+                    && stage != Intact,
                 is_unconfirmed: before.is_unconfirmed
                     && ![SlotEvent::Confirmed, SlotEvent::NotReplicated].contains(&event),
             };
