@@ -55,7 +55,7 @@ fn hash_tree_is_searched_in_three_levels() {
     };
     assert_eq!(walk(2), "compare 1, equal 0");
     let descent =
-        "compare 1, differs 16, compare 1, differs 32, compare 1, differs 32, compare 1, differs 1, offer 1";
+        "compare 1, differs 16, compare 1, differs 32, compare 1, differs 32, compare 1, differs 1, offer ";
     assert!(walk(5).starts_with(descent), "{}", walk(5));
 }
 

@@ -87,6 +87,7 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
         title: title.to_owned(),
         only_in_sim: None,
         is_upgraded: false,
+        other_keys: 0,
         nodes: 5,
         added: 0,
         replicas: Replicas::default(),
@@ -121,6 +122,14 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
         }
         // A lab's nodes cannot bootstrap as an earlier release does.
         "upgraded" => (scenario.is_upgraded, scenario.only_in_sim) = (true, Some(words.line)),
+        "other" => {
+            words.literal("keys")?;
+            let word = words.word("the number of keys")?;
+            let count = word.text.parse().ok().filter(|count| *count <= 100_000);
+            scenario.other_keys =
+                count.ok_or_else(|| words.wrong(&word, "is not a valid number of keys: use 0 to 100000"))?;
+            scenario.only_in_sim = Some(words.line);
+        }
         "nodes" => {
             let word = words.word("the number of nodes")?;
             let count = word.text.parse().ok().filter(|count| (1..=50).contains(count));
@@ -183,7 +192,7 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             step.expectations.push(expectation);
         }
         _ => {
-            let what = "is not a keyword: a line must start with only, upgraded, nodes, replicas, zones, key, at, then or expect";
+            let what = "is not a keyword: a line must start with only, upgraded, nodes, replicas, zones, key, other, at, then or expect";
             return Err(words.wrong(first, what));
         }
     }

@@ -6,7 +6,7 @@ mod restarts;
 #[cfg(test)]
 mod sites;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Problem, RingRequest};
+use starling_core::wire::client::{Answer, Code, Level, Problem, RingRequest};
+use starling_core::wire::insert::Insertion;
 use starling_protocol::storage::op::Stored;
 use starling_scenario::command::{Command, WAIT_DEFAULT};
 use starling_scenario::link_faults::LinkFaults;
@@ -129,7 +130,7 @@ impl SimTarget {
     }
 
     fn run(&mut self, scenario: &Scenario, say: &mut dyn FnMut(&str)) -> Outcome {
-        if let Err(why) = self.bootstrap() {
+        if let Err(why) = self.bootstrap().and_then(|()| self.insert_other_keys(scenario.other_keys)) {
             say(&why);
             return Outcome::not_started(why);
         }
@@ -154,6 +155,31 @@ impl SimTarget {
         self.wait(BOOTSTRAP_MAX)?;
         self.began = self.world.cluster.now();
         Ok(())
+    }
+
+    fn insert_other_keys(&mut self, count: u32) -> Result<(), String> {
+        if count == 0 {
+            return Ok(());
+        }
+        let plan = Plan::new(0, vec![0], Deadlines::default().patience, BOOTSTRAP_MAX);
+        let mut connector = self.world.clients.workload.connector(plan);
+        let result = Rc::new(Cell::new(None));
+        let is_stored = Rc::clone(&result);
+        self.world.clients.workload.executor.spawn(async move {
+            let Ok(sim) = connector.connect().await else { return is_stored.set(Some(false)) };
+            let entries = Vec::from_iter(
+                (0..count).map(|number| (Bytes::from(format!("other/{number}")), Bytes::new())),
+            );
+            let mut outcomes = Vec::new();
+            for batch in entries.chunks(250) {
+                outcomes.extend(sim.client.insert(batch, Level::All).await.0);
+            }
+            is_stored.set(Some(outcomes.iter().all(|outcome| matches!(outcome, Insertion::Committed(_)))));
+        });
+        self.world.flush_clients();
+        self.world.run_to(self.world.cluster.now() + BOOTSTRAP_MAX, |_| result.get().is_some());
+        self.began = self.world.cluster.now();
+        if result.get() == Some(true) { Ok(()) } else { Err("the other keys could not be stored".to_owned()) }
     }
 
     fn hosts(&self, names: &[String]) -> Vec<usize> {
