@@ -90,3 +90,20 @@ fn phone_shows_put_with_the_picture_and_errors_in_full() {
         0
     );
 }
+
+#[test]
+fn no_value_covers_the_only_cut_link_and_the_form_takes_numeric_levels() {
+    let Some((lab, browser)) = WebLab::in_browser("5") else { return };
+    browser.click("#start-experiment");
+    browser.click("#counts [value='3']");
+    browser.click("#put");
+    browser.sees("#key-answer", "committed");
+    browser.sees("body", "w=3 as alice");
+    for (one, other) in (1..=5).flat_map(|one| (one + 1..=5).map(move |other| (one, other))) {
+        lab.run("heal").ok();
+        lab.run(&format!("cut n{one} <> n{other}")).ok();
+        let link = format!(".link.cut[data-select='n{one} n{other}']");
+        eventually("the cut is shown", || browser.count(&link) == 1 && browser.count(".link.cut") == 1);
+        assert_no_overlaps(&browser);
+    }
+}

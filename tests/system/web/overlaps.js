@@ -29,5 +29,10 @@ export function overlaps() {
     const crossed = parts.filter((part) => !isEnd(part) && points.some(({ x, y }) => holds(boxOf(part), x, y)));
     found.push(...crossed.map((part) => `the line to ${line.dataset.node} runs under ${name(part)}`));
   }
+  const cuts = all(".link.cut .wire");
+  for (const cut of cuts.length === 1 ? cuts : []) {
+    const { x, y } = cut.getPointAtLength(cut.getTotalLength() / 2).matrixTransform(cut.getScreenCTM());
+    found.push(...parts.filter((part) => holds(boxOf(part), x, y)).map((part) => `${name(part)} covers the cut`));
+  }
   return found;
 }

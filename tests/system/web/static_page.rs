@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
+use serde_json::json;
+
 use super::{cause_a_split_brain, pictures};
 use crate::browser::{Browser, ENTER};
 use crate::program::{Place, is_available};
@@ -68,6 +70,22 @@ fn static_page_runs_lessons_experiments_and_seeds_like_the_binary() {
     let Some(browser) = Browser::start() else { return };
     let site = Site::serve(&directory);
     pictures::use_screen(&browser, pictures::LAPTOP);
+
+    // At 100 kB/s, the simulator takes many seconds to load.
+    let throttle = |bytes: i32| {
+        browser.devtools("Network.enable", json!({}));
+        let conditions =
+            json!({"offline": false, "latency": 0, "downloadThroughput": bytes, "uploadThroughput": -1});
+        browser.devtools("Network.emulateNetworkConditions", conditions);
+    };
+    throttle(100_000);
+    browser.open(&site.url);
+    browser.sees("#loading", "Loading the simulator");
+    assert_eq!(
+        browser.evaluate("[loading.checkVisibility(), stage.checkVisibility()]"),
+        json!([true, false])
+    );
+    throttle(-1);
 
     browser.open(&site.url);
     browser.sees("#key-marks", "replica");

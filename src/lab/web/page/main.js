@@ -59,6 +59,7 @@ async function route() {
 subscribe(() => {
   const kind = state.source?.kind;
   document.body.dataset.source = kind;
+  document.body.toggleAttribute("data-loading", !kind);
   document.body.toggleAttribute("data-welcome", state.isWelcome);
   for (const part of document.querySelectorAll("[data-part]")) {
     part.classList.toggle("unrevealed", !shows(String(part.getAttribute("data-part"))));
@@ -120,6 +121,7 @@ addEventListener("hashchange", () => location.reload());
 addEventListener("popstate", () => route().catch(report));
 
 if (isStatic) {
+  setText("loading", "Loading the simulator…");
   input("seed").value = "7";
   setText("seed-help", "A seed is any number. It determines the cluster, all faults and all requests.");
 } else {

@@ -33,7 +33,8 @@ function obstacle(node) {
   if (!isRunning(node)) return `${node} is not running, so it cannot answer.`;
   const all = replicas().filter(({ role }) => role !== "new replica");
   const reached = all.filter((copy) => isRunning(copy.node) && !isCut(node, copy.node) && !isCut(copy.node, node));
-  const needed = { majority: Math.floor(all.length / 2) + 1, all: all.length }[input("level").value] ?? 1;
+  const level = input("level").value;
+  const needed = { majority: Math.floor(all.length / 2) + 1, all: all.length }[level] ?? (Number(level) || 1);
   if (reached.length >= needed || !all.length) return "";
   return `${node} can reach ${reached.length} of the ${all.length} replicas, and needs ${needed}.`;
 }
@@ -137,6 +138,10 @@ subscribe(() => {
       ),
     ),
   );
+  const count = replicas().filter(({ role }) => role !== "new replica").length;
+  update("counts", count, () =>
+    Array.from({ length: count }, (_, at) => html("option", { value: at + 1 }, `r=${at + 1}, w=${at + 1}`)),
+  );
   const keys = state.snapshot.keys.map((key) => key.name);
   update("keys", keys, () => keys.map((value) => html("option", { value })));
   suggestValue();
@@ -166,7 +171,7 @@ input("key").addEventListener("keydown", (event) => {
 async function operate(source, verb) {
   const [key, text, via, level] = ["key", "value", "via", "level"].map((id) => input(id).value);
   const words = [verb, ...source.quote(verb === "put" ? [key, text] : [key]), "via", via];
-  if (level === "one" || level === "all") words.push(`${verb === "get" ? "r" : "w"}=${level}`);
+  if (level !== "majority" && level !== "sloppy") words.push(`${verb === "get" ? "r" : "w"}=${level}`);
   if (level === "sloppy" && verb !== "get") words.push("sloppy");
   const reply = await run([...words, "as", state.client].join(" "));
   if (verb === "put" && reply.ok && input("value").value === text) {

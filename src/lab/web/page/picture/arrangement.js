@@ -4,11 +4,11 @@ import { shownClients } from "../clients.js";
 import { abridged } from "../dom.js";
 import { shownPanel, shows } from "../parts.js";
 import { SLOTS } from "../placement.js";
-import { derived, followedKey, members } from "../store.js";
+import { derived, followedKey, members, state } from "../store.js";
 import { copyCards } from "./copy-text.js";
 import { between, distance, polar, trace, turnOf } from "./geometry.js";
 import { around, overlap, place, textWidth } from "./labels.js";
-import { CARD, canvas, corners, layout, placedZones, RING_INNER, RING_OUTER } from "./layout.js";
+import { CARD, canvas, corners, LABELLED_FAULTS_MAX, layout, placedZones, RING_INNER, RING_OUTER } from "./layout.js";
 
 export const CLOCK_TAG = { width: 84, height: 26 };
 
@@ -91,6 +91,12 @@ function textLabels() {
   return [...names, label("key", text, beside)];
 }
 
+/** The ends of the faulty links, unless there are so many that each hardly matters. */
+function faultyLinks() {
+  const { faults } = state.snapshot;
+  return faults.length > LABELLED_FAULTS_MAX ? [] : faults.map(({ from, to }) => [from, to].map(layout().at));
+}
+
 /**
  * @param {string[]} clientNodes @param {CardSize[]} cards @param {string[]} wrongClocks
  * @param {ReturnType<typeof textLabels>} texts
@@ -103,6 +109,9 @@ function arrange(clientNodes, cards, wrongClocks, texts) {
     ...names.map(boxOf),
     ...lines.map(([corner]) => ({ ...corner, width: zoom * CARD.width, height: zoom * CARD.height })),
     ...lines.flatMap(trace).map((point) => square(point, 4)),
+    ...faultyLinks().flatMap(([from, to]) =>
+      trace([from, between(from, to, 0.5), to]).map((point) => square(point, 2)),
+    ),
   ];
   /** @type {Map<string, Box[]>} */
   const labels = new Map();
@@ -120,7 +129,7 @@ export const arrangement = derived(() => {
   const wrongClocks = members().flatMap(({ name, clock_offset_s }) => (Math.abs(clock_offset_s) >= 2 ? name : []));
   const sizes = cards.map(({ node, width, height, zoom }) => ({ node, width, height, zoom }));
   const nodes = clients.map(({ node }) => node);
-  const inputs = JSON.stringify([layout().names, canvas(), nodes, sizes, wrongClocks, texts]);
+  const inputs = JSON.stringify([layout().names, canvas(), nodes, sizes, wrongClocks, texts, faultyLinks()]);
   if (cached.inputs !== inputs) cached = { inputs, ...arrange(nodes, sizes, wrongClocks, texts) };
   const { lines, boxes } = cached;
   const box = (/** @type {string} */ id) => /** @type {Box} */ (boxes.get(id));

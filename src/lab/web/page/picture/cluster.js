@@ -5,7 +5,7 @@ import { sides } from "../network.js";
 import { hue, members, state, subscribe } from "../store.js";
 import { arrangement, CLOCK_TAG } from "./arrangement.js";
 import { arrowhead, between, path } from "./geometry.js";
-import { canvas, layout } from "./layout.js";
+import { canvas, LABELLED_FAULTS_MAX, layout } from "./layout.js";
 
 function drawSides() {
   const { names, at, radius, isCrowded } = layout();
@@ -33,7 +33,7 @@ function drawLinks() {
       const kind = cuts.length ? "cut" : both.length ? "impaired" : "";
       const d = path(at(one), at(other));
       const tip = both.map((link) => `${link.from} > ${link.to}: ${link.text}`).join("\n") || undefined;
-      const hasLabel = !isAcross && worst.length > 0 && faults.size <= 4;
+      const hasLabel = !isAcross && worst.length > 0 && faults.size <= LABELLED_FAULTS_MAX;
       return svg(
         "g",
         {
