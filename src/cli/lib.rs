@@ -17,7 +17,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// Shadows `std::eprintln!` throughout this crate, because the standard macro panics when stderr is closed.
 macro_rules! eprintln {
@@ -36,6 +36,7 @@ mod open_files;
 mod output;
 mod prompt;
 mod requests;
+mod usage;
 
 use starling_job::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
 use starling_transport::invitation::holds_invitation;
@@ -48,7 +49,7 @@ use self::commands::{
 };
 use self::failure::{CommandResult, Failure};
 
-/// A leaderless, replicated key-value store, with a lab for testing network partitions.
+/// A leaderless, replicated key-value store, with a lab for network partitions.
 #[derive(Debug, Parser)]
 #[command(
     name = "starling",
@@ -120,7 +121,8 @@ enum Command {
 /// The entry point of the `starling` binary.
 #[must_use]
 pub fn main() -> ExitCode {
-    let command = match Cli::try_parse() {
+    let parsed = usage::with_groups(Cli::command()).try_get_matches();
+    let command = match parsed.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli.command,
         // clap's message quotes the invalid argument, here a private key or an invitation. `Failure::report` hides
         // such a message.
@@ -134,7 +136,7 @@ pub fn main() -> ExitCode {
             )
             .report();
         }
-        Err(error) => error.exit(),
+        Err(error) => usage::without_destructive_suggestions(error).exit(),
     };
     if command.uses_network() {
         executor::restart_with_one_thread();

@@ -22,7 +22,7 @@ use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
 use crate::requests::session::Session;
 
-/// Import keys and values from a CSV, TSV or JSON file, or from a Redis server
+/// Import keys and values from CSV, TSV, JSON or a Redis server
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \

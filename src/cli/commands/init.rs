@@ -29,7 +29,7 @@ use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 
-/// Generate the certificates, configuration and systemd units of a cluster
+/// Generate a cluster's certificates, settings and systemd units
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Writes a certificate authority (CA), an admin's client configuration, and one bundle per host into DIR. \

@@ -11,7 +11,7 @@ use crate::failure::CommandResult;
 use crate::output::OutputOptions;
 use crate::requests::oneshot;
 
-/// Write a value without reading first: add a sibling, replace by context, or compare and set
+/// Write without reading first: as a sibling, by context or CAS
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 To simply replace a key's value, use `starling set`. A put without a context replaces nothing: if the key \

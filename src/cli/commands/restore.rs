@@ -14,7 +14,7 @@ use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
 use crate::requests::session::Session;
 
-/// Restore a backup into the same cluster, or into another of any size
+/// Restore a backup into this cluster, or another of any size
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The backup is verified before anything is written. By default, only keys that are missing from the cluster \

@@ -24,7 +24,7 @@ use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
-/// Inject faults into a real cluster under load, and check the client history
+/// Check a real cluster's client history under load and faults
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Starts real node processes, and runs the simulator's clients on them: plain values, maps, TTLs, \

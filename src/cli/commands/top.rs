@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The most rows that a report has in each table, except that of the nodes.
 const ROWS_MAX: usize = 10;
 
-/// Show what the cluster is doing: latency, clients, hot keys and disk use
+/// Show latency, clients, hot keys and disk use, live
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Refreshes every two seconds. The arrow keys scroll, and q quits. Without a terminal, it prints one report \
