@@ -165,7 +165,7 @@ counts! {
     SlotsRefilling = "slots_refilling" => "slots_refilling",
     /// Slots to compare or copy for the ring change.
     SlotsSynchronising = "slots_synchronising" => "slots_synchronising",
-    /// Slots waiting for tombstone GC.
+    /// Slots waiting for a GC round, which removes tombstones, expired values and old pins.
     SlotsToReap = "slots_to_reap" => "slots_to_reap",
     /// Slots with no reachable majority of replicas.
     SlotsWithoutQuorum = "slots_without_quorum" => "slots_without_quorum",

@@ -56,7 +56,7 @@ pub(super) struct RepairWork {
     pub(super) to_rebuild: u64,
     /// Slots that their new replicas still have to copy for a ring change.
     pub(super) to_synchronise: u64,
-    /// Slots with tombstones awaiting GC.
+    /// Slots awaiting a GC round, which also tidies up after ordinary writes.
     pub(super) to_collect: u64,
     /// The approximate number of tombstones in the slots where GC is blocked.
     pub(super) tombstones_blocked: u64,
@@ -98,9 +98,9 @@ impl RepairWork {
         match (self.to_rebuild, self.to_collect) {
             (0, 0) => None,
             (rebuild, 0) => Some(format!("{rebuild} {} to rebuild", plural(rebuild))),
-            (0, gc) => Some(format!("{gc} {} awaiting tombstone GC", plural(gc))),
+            (0, gc) => Some(format!("{gc} {} awaiting routine GC", plural(gc))),
             (rebuild, gc) => {
-                Some(format!("{rebuild} {} to rebuild, {gc} awaiting tombstone GC", plural(rebuild)))
+                Some(format!("{rebuild} {} to rebuild, {gc} awaiting routine GC", plural(rebuild)))
             }
         }
     }
@@ -452,7 +452,7 @@ mod tests {
         assert!(text.contains("[#####...............] 25 % done, about 30000 records (2.9 MiB)"), "{text}");
         assert!(text.contains("hints: 70 (3.0 MiB) kept for other nodes"), "{text}");
         assert!(
-            text.ends_with("at 1500/s, at least 20.0s left; 5 slots to rebuild, 2 awaiting tombstone GC"),
+            text.ends_with("at 1500/s, at least 20.0s left; 5 slots to rebuild, 2 awaiting routine GC"),
             "{text}"
         );
         let json = serde_json::to_value(health.json()).unwrap();
@@ -463,7 +463,7 @@ mod tests {
         let mut quiet: Vec<Status> = (1..=5).map(|id| status(id, &[])).collect();
         quiet[2].counts = vec![("slots_to_reap".to_owned(), 1)];
         let text = ClusterHealth::of(&topology(), &answers(quiet)).unwrap().lines(0);
-        assert!(text.ends_with("repair: 1 slot awaiting tombstone GC"), "{text}");
+        assert!(text.ends_with("repair: 1 slot awaiting routine GC"), "{text}");
     }
 
     #[test]
