@@ -101,9 +101,9 @@ impl Lab {
             let (has, wants) = (record.nodes.len(), nodes.map(usize::from));
             if wants.is_some_and(|wants| wants != has) {
                 return Err(LabError::Mismatch(format!(
-                    "the lab in {} has {has} nodes; start it without --nodes, or create a new lab in another \
-                     directory",
-                    dir.display()
+                    "the lab in {} has {}; start it without --nodes, or create a new lab in another directory",
+                    dir.display(),
+                    starling_text::counted(has, "node")
                 )));
             }
             if replicas.is_some_and(|replicas| replicas != record.replicas) {
@@ -381,7 +381,7 @@ impl Lab {
     pub fn shift_clocks(&mut self, names: &[String], by_ms: i64) -> Result<Vec<String>, String> {
         let (direction, by) =
             (if by_ms < 0 { "back" } else { "forward" }, Duration::from_millis(by_ms.unsigned_abs()));
-        let done = format!("clock set {direction} by {by:?}");
+        let done = format!("clock set {direction} by {}", starling_text::span_text(by));
         self.each_or_fail(names, |node| node.shift_clock(by_ms), &done)
     }
 

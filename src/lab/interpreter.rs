@@ -1,64 +1,46 @@
 //! Interprets lab commands: cluster control, fault injection and operations on keys.
 
 mod clients;
+mod explain;
 pub mod frontend;
+mod help;
 mod http;
 mod load;
 mod redis;
 mod rolling_restart;
 
 use std::net::TcpListener;
+use std::path::Path;
+use std::time::Instant;
 
+use bytes::Bytes;
 use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_client::{Client, Topology};
-use starling_scenario::command::{Command, VERBS, node};
+use starling_core::causality::Record;
+use starling_core::ring::slot::Slot;
+use starling_core::wire::count::Count;
+use starling_scenario::command::{Command, node};
 use starling_scenario::snapshot::Verdict;
 use starling_scenario::zones::Zones;
-use starling_text::request::{self, Operation, ShownContexts};
+use starling_text::request::{self, Action, Operation, ShownContexts};
 use starling_text::verbs::Verb;
-use starling_text::words::{self, did_you_mean, without_prompt};
+use starling_text::words::{self, without_prompt};
 use starling_text::{self as text, to_line};
 
-use self::frontend::{Frontend, Session, View};
+use self::explain::Vectors;
+use self::frontend::{Frontend, Observed, Operated, Session, View};
+pub use self::help::command_names;
 use crate::cluster::Lab;
-use crate::cluster::client_faults::command::{self as client_faults, Rule};
+use crate::cluster::client_faults::command::Rule;
 use crate::cluster::commands::round_trips_line;
 use crate::control::{ControlReply, ControlRequest};
 use crate::events::{Origin, Queue};
 use crate::journal::Journal;
 use crate::load::Load;
 use crate::monitor::Monitor;
+use crate::transcript::{Event, Transcript};
 use crate::{program, web};
-
-/// The usage and description of the commands that [`Command`] does not cover.
-const OTHERS: &[(&str, &str)] = &[
-    client_faults::COMMANDS[0],
-    client_faults::COMMANDS[1],
-    client_faults::COMMANDS[2],
-    ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
-    ("set KEY VALUE [w=one] [via=n1] [ttl=10m] ..", "store a value, replacing the current one"),
-    (
-        "put KEY VALUE [w=one] [via=n1] [as NAME] [if-absent|if-value=OLD] ..",
-        "add a sibling, or replace what the client NAME has seen",
-    ),
-    ("get KEY [r=one] [via=n1] [as NAME] ..", "read a key"),
-    ("delete KEY ..", "delete a key"),
-    ("increment KEY [NUMBER] [atomic] [ttl=10m] ..", "add NUMBER (default 1) to a counter"),
-    ("expire KEY 10m|never", "change or remove a key's TTL"),
-    ("map put KEY FIELD [VALUE]", "add a field to a map, which merges after a partition"),
-    ("map remove KEY FIELD", "remove a field"),
-    ("map get KEY", "read all fields"),
-    ("explain KEY", "show each replica's copy of a key"),
-    ("list [PREFIX] [values] [count] [after=KEY] ..", "list keys in order, 1,000 at a time"),
-    ("members [n1|matrix]", "show the members as n1 sees them, or as every node does"),
-    ("ring [KEY]", "show each node's share of the ring, or the replicas of a key"),
-    (load::USAGE, "run reads and writes in the background, and count lost writes"),
-    ("web [PORT]", "serve the lab's web page and print its URL"),
-    ("http", "print a token and the node URLs as shell variables, for curl"),
-    ("redis [ordered|concurrent]", "start a Redis gateway in this pipeline mode, and print its URL"),
-    ("help [COMMAND]", "show this help"),
-];
 
 /// The output of a command, and whether it succeeded.
 struct Outcome {
@@ -77,6 +59,8 @@ pub struct Interpreter {
     /// Like `contexts`, for commands from the web page.
     web_contexts: ShownContexts,
     journal: Journal,
+    vectors: Vectors,
+    transcript: Transcript,
     /// Where the web page sends its commands.
     queue: Queue,
     /// The address of the web page, once it is served.
@@ -98,12 +82,18 @@ struct DoneJson<'a> {
 
 impl Interpreter {
     pub fn new(
-        lab: Lab,
+        mut lab: Lab,
         frontend: Box<dyn Frontend>,
         queue: Queue,
         pipelines: starling_redis::Pipelines,
     ) -> Interpreter {
+        let running =
+            Vec::from_iter(lab.report().into_iter().filter_map(|node| Some((node.name, node.status.ok()?))));
+        let has_data = running.iter().any(|(_, status)| status.count(Count::Keys) > Some(0));
+        let topology = lab.topology_of(running.first().map_or("n1", |(name, _)| name));
         Interpreter {
+            vectors: Vectors::default(),
+            transcript: Transcript::new(topology, lab.zones(), has_data),
             lab,
             frontend,
             session: None,
@@ -184,7 +174,7 @@ impl Interpreter {
         origin: Origin,
         assumed: &mut Vec<String>,
     ) -> Result<Outcome, String> {
-        let line = without_prompt(&request.line);
+        let (line, began) = (without_prompt(&request.line), Instant::now());
         if line.starts_with('{') {
             return self.operate(Operation::parse_json(line)?, request, origin);
         }
@@ -206,12 +196,22 @@ impl Interpreter {
         }
         let names = self.lab.record().names();
         if let Some(command) = Command::parse_noting(&words, &names, self.lab.zones(), assumed) {
-            return self.command(command?, &verb, request);
+            return self.command(command?, &words, request);
+        }
+        let why_left_out = match verb.as_str() {
+            "lose-reply" | "lose-request" | "delay-reply" => Some("a scenario has no client faults"),
+            "load" if words.len() > 1 => Some("a scenario has no background load"),
+            "http" | "redis" => Some("the requests of other clients are not recorded"),
+            "rolling-restart" => Some("in a scenario, restart each node and wait"),
+            _ => None,
+        };
+        if let Some(why) = why_left_out {
+            self.transcript.record(line, began, Event::LeftOut(why.to_owned()));
         }
         if let Some(rule) = Rule::parse(&words) {
-            let later = self.lab.set_client_fault(rule?)?;
-            let faults = client_faults_line(&self.lab.client_faults().described());
-            return Ok(done(&verb, &[vec![faults], later].concat(), request));
+            let rule = rule?;
+            let later = self.lab.set_client_fault(rule)?;
+            return Ok(done(&verb, &[vec![rule.effect()], later].concat(), request));
         }
         let rest: Vec<&str> = words.iter().skip(1).map(String::as_str).collect();
         let said = |lines: &[String]| Ok(done(&verb, lines, request));
@@ -223,10 +223,20 @@ impl Interpreter {
             }
             ("ring", []) => View::Ring(None, self.topology()?),
             ("ring", [key]) => View::Ring(Some(text::parse_bytes(key, request.base64)?), self.topology()?),
-            ("help", []) => View::Help(usages(None)),
-            ("help", [about]) if command_names().contains(&about.to_lowercase().as_str()) => {
-                View::Help(usages(Some(&about.to_lowercase())))
+            ("help", []) => return Ok(Outcome { out: help::OVERVIEW.to_owned(), ok: true }),
+            ("help", [name, ..]) => {
+                let help = help::of_command(&name.to_lowercase());
+                return Ok(Outcome {
+                    out: help.ok_or_else(|| help::unknown_command(name, self.lab.dir()))?,
+                    ok: true,
+                });
             }
+            ("save", [_]) if origin == Origin::WebPage => {
+                return Err(
+                    "the web page cannot write files; type `save FILE` at the lab's prompt".to_owned()
+                );
+            }
+            ("save", [file]) => return said(&self.transcript.save(Path::new(file))?),
             ("load", words) => return said(&self.load(words)?),
             ("web", [] | [_]) => return said(&[self.web(rest.first().copied())?]),
             ("http", []) => {
@@ -237,21 +247,29 @@ impl Interpreter {
             ("redis", [] | [_] | ["--pipelines", _]) => {
                 return said(&self.gateways.describe(&self.lab, &*self.frontend, rest.last().copied())?);
             }
-            ("rolling-restart", []) => return said(&rolling_restart::run(&mut self.lab, &*self.frontend)?),
-            ("exit" | "quit", []) => return self.command(Command::Stop, "stop", request),
-            (
-                "members" | "ring" | "web" | "http" | "redis" | "rolling-restart" | "help" | "exit" | "quit",
-                _,
-            ) => return Err(format!("invalid arguments for {verb}; `help` shows the usage")),
-            _ => {
-                let near = did_you_mean(&verb, command_names().into_iter().chain(["exit", "quit"]));
-                return Err(format!("unknown command {first:?}{near}; `help` lists the commands"));
+            ("rolling-restart", []) => {
+                self.vectors.learn_actors(&mut self.lab, &names);
+                return said(&rolling_restart::run(&mut self.lab, &*self.frontend)?);
             }
+            ("exit" | "quit", []) => return self.command(Command::Stop, &["stop".to_owned()], request),
+            (
+                "members" | "ring" | "web" | "http" | "redis" | "rolling-restart" | "save" | "exit" | "quit",
+                _,
+            ) => {
+                return Err(format!("invalid arguments for {verb}; `help {verb}` shows the usage"));
+            }
+            _ => return Err(help::unknown_command(first, self.lab.dir())),
         };
         Ok(Outcome { out: self.frontend.render(view, request)?, ok: true })
     }
 
-    fn command(&mut self, command: Command, verb: &str, request: &ControlRequest) -> Result<Outcome, String> {
+    fn command(
+        &mut self,
+        command: Command,
+        words: &[String],
+        request: &ControlRequest,
+    ) -> Result<Outcome, String> {
+        let verb = &words[0].to_lowercase();
         let said = match command {
             Command::Status => {
                 let reports = self.lab.report();
@@ -269,22 +287,39 @@ impl Interpreter {
                 }
                 lines
             }
-            Command::Restart(_) => {
-                let addresses = self.lab.record().addresses();
-                let mut said = self.lab.execute(&command)?;
-                said.extend(program::replaced());
-                if self.lab.record().addresses() != addresses {
-                    self.session = None;
-                }
-                said
-            }
             Command::Stop => {
                 self.stopping = true;
-                Vec::new()
+                vec!["stopped the lab".to_owned()]
             }
-            _ => self.lab.execute(&command)?,
+            _ => {
+                let (began, result) = (Instant::now(), self.execute(&command));
+                let event = match &result {
+                    Ok(said) => Event::Command(said.join("\n")),
+                    Err(error) => Event::LeftOut(format!("it failed: {error}")),
+                };
+                self.transcript.record(&words.join(" "), began, event);
+                result?
+            }
         };
         Ok(done(verb, &said, request))
+    }
+
+    fn execute(&mut self, command: &Command) -> Result<Vec<String>, String> {
+        use Command::{Kill, Leave, Pause, Restart, Restore, Wipe};
+        if let Kill(nodes) | Leave(nodes) | Pause(nodes) | Restart(nodes) | Restore(nodes) | Wipe(nodes) =
+            command
+        {
+            self.vectors.learn_actors(&mut self.lab, nodes);
+        }
+        let addresses = self.lab.record().addresses();
+        let mut said = self.lab.execute(command)?;
+        if matches!(command, Restart(_)) {
+            said.extend(program::replaced());
+            if self.lab.record().addresses() != addresses {
+                self.session = None;
+            }
+        }
+        Ok(said)
     }
 
     fn load(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
@@ -344,14 +379,51 @@ impl Interpreter {
             Origin::WebPage => self.web_contexts.fill_in(operation)?,
             Origin::Person | Origin::Script => self.contexts.fill_in(operation)?,
         };
-        let journal = self.journal.clone();
-        let answer = clients::run(self.session()?, &journal, operation.clone(), request);
+        let (journal, began) = (self.journal.clone(), Instant::now());
+        // JSON and `via` show what one coordinator can find out.
+        let mut answer = match operation.action == Action::Explain
+            && !request.json
+            && operation.options.via.is_none()
+        {
+            true => self.explain(&operation.key, request)?,
+            false => {
+                clients::run(self.session()?, &journal, operation.clone(), request, origin == Origin::Person)
+            }
+        };
+        answer.dot.into_iter().for_each(|dot| self.vectors.learn_write(&operation.key, dot));
         match origin {
             Origin::OtherProcess => {}
-            Origin::WebPage => self.web_contexts.remember(&operation.key, answer.context),
-            Origin::Person | Origin::Script => self.contexts.remember(&operation.key, answer.context),
+            Origin::WebPage => self.web_contexts.remember(&operation.key, answer.context.clone()),
+            Origin::Person | Origin::Script => self.contexts.remember(&operation.key, answer.context.clone()),
         }
-        Ok(Outcome { out: answer.out, ok: answer.verdict == Verdict::Ok })
+        let outcome = Outcome { out: std::mem::take(&mut answer.out), ok: answer.verdict == Verdict::Ok };
+        self.transcript.record(
+            without_prompt(&request.line),
+            began,
+            Event::Request(operation.into(), answer.into()),
+        );
+        Ok(outcome)
+    }
+
+    fn explain(&mut self, key: &Bytes, request: &ControlRequest) -> Result<Operated, String> {
+        let client = self.client()?;
+        // The ring may have changed since the client's last refresh.
+        let _ = block_on(client.topology());
+        let records = self.vectors.records(&mut self.lab, &client, key);
+        let mut parts = vec![format!("{}: slot {}", text::shown(key, request.base64), Slot::of_key(key))];
+        parts.extend(
+            records.iter().map(|(node, record)| {
+                format!("{node} {}", self.vectors.describe(key, record, request.base64))
+            }),
+        );
+        if records.iter().any(|(_, record)| record.iter().flatten().any(Record::is_tombstone))
+            && let Some(status) = block_on(client.explain(key)).ok().and_then(|explained| explained.reaping)
+        {
+            parts.push(self.frontend.render(View::GcStatus(status, client), request)?);
+        }
+        let out = parts.join(if request.is_interactive { "\n  " } else { "; " });
+        let (line, verdict, observed) = (parts.join("; "), Verdict::Ok, Observed::Other);
+        Ok(Operated { out, line, verdict, observed, context: None, dot: None, only_replica: None })
     }
 }
 
@@ -364,20 +436,6 @@ fn done(verb: &str, said: &[String], request: &ControlRequest) -> Outcome {
         said.join("\n")
     };
     Outcome { out, ok: true }
-}
-
-/// The names of all commands, for completion.
-pub fn command_names() -> Vec<&'static str> {
-    let mut names = Vec::from_iter(usages(None).iter().filter_map(|[usage, _]| usage.split(' ').next()));
-    names.dedup();
-    names
-}
-
-/// The usage and description of all commands, or of one.
-pub fn usages(about: Option<&str>) -> Vec<[&'static str; 2]> {
-    let all = VERBS.iter().map(|(_, usage, meaning)| [*usage, *meaning]);
-    let all = all.chain(OTHERS.iter().map(|(usage, meaning)| [*usage, *meaning]));
-    all.filter(|[usage, _]| about.is_none_or(|about| usage.split(' ').next() == Some(about))).collect()
 }
 
 fn zone_lines(zones: &Zones) -> [String; 2] {

@@ -29,4 +29,5 @@ pub mod record;
 pub mod scenario;
 pub mod soak;
 pub mod supervisor;
+mod transcript;
 pub mod web;

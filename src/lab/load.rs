@@ -49,6 +49,8 @@ pub struct LoadReport {
     pub options: Option<LoadOptions>,
     /// The counts of acknowledged, checked and lost writes.
     pub writes: WriteCounts,
+    /// The reads and writes that failed or timed out.
+    pub failed: u64,
     /// Recent per-second statistics, oldest first.
     pub traffic: VecDeque<Traffic>,
 }
@@ -64,6 +66,7 @@ struct State {
     /// checked.
     client: Option<Client>,
     checker: WriteChecker,
+    failed: u64,
     this_second: Vec<Option<Duration>>,
     traffic: VecDeque<Traffic>,
 }
@@ -87,7 +90,12 @@ impl Load {
     #[must_use]
     pub fn report(&self) -> LoadReport {
         let state = self.state();
-        LoadReport { options: state.options, writes: state.checker.counts(), traffic: state.traffic.clone() }
+        LoadReport {
+            options: state.options,
+            writes: state.checker.counts(),
+            failed: state.failed,
+            traffic: state.traffic.clone(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -155,7 +163,9 @@ impl Load {
     async fn timed<T, E>(&self, operation: impl IntoFuture<Output = Result<T, E>>) -> Option<T> {
         let began = Instant::now();
         let result = operation.await.ok();
-        self.state().this_second.push(result.is_some().then(|| began.elapsed()));
+        let mut state = self.state();
+        state.failed += u64::from(result.is_none());
+        state.this_second.push(result.is_some().then(|| began.elapsed()));
         result
     }
 }

@@ -30,8 +30,9 @@ pub fn run_scenario(
     let (nodes, replicas) = (lab.record().nodes.len(), usize::from(lab.record().replicas));
     if nodes != usize::from(scenario.nodes) || replicas != scenario.replicas.get() {
         return Err(format!(
-            "the scenario needs {} nodes and {} replicas, but the lab has {nodes} and {replicas}",
-            scenario.nodes, scenario.replicas
+            "the scenario needs {} and {}, but the lab has {nodes} and {replicas}",
+            starling_text::counted(scenario.nodes, "node"),
+            starling_text::counted(scenario.replicas, "replica"),
         ));
     }
     let options = lab.connect_options(lab.record().addresses())?;

@@ -132,7 +132,7 @@ pub const VERBS: &[(&str, &str, &str)] = &[
     ("replace", "replace n3 [n6]", "start a new node that takes over the slots of n3"),
     ("replicas", "replicas 5", "change the number of replicas per key (1 to 7)"),
     ("wait", "wait [30s]", "wait until all running nodes see each other and membership changes are done"),
-    ("stop", "stop", "stop the nodes and exit the lab"),
+    ("stop", "stop", "stop the nodes and exit; a lab without --dir is deleted"),
 ];
 
 const CLOCK_SHIFT_MAX: Duration = Duration::from_secs(35 * 24 * 3_600);
@@ -335,7 +335,11 @@ impl Parser<'_> {
         } else {
             return Err(format!("{text:?} is not a link: write n1 > n2 or n1 <> n2"));
         };
-        let (from, to) = (self.names(from)?, self.names(to)?);
+        let with_hint = |error| match from.trim_end().ends_with(['-', '=']) {
+            true => format!("{text:?} is not a link: write n1 > n2 or n1 <> n2"),
+            false => error,
+        };
+        let (from, to) = (self.names(from).map_err(with_hint)?, self.names(to)?);
         match from.iter().find(|name| to.contains(name)) {
             Some(name) => Err(format!("{name} has no link to itself")),
             None => Ok(Links::Between { from, to, both }),
@@ -525,6 +529,8 @@ mod tests {
             ("partition n1,n2,n3,n4,n5", "contains every node"),
             ("cut", "missing the link"),
             ("cut n1 n2", "is not a link"),
+            ("cut n1->n2", "write n1 > n2"),
+            ("cut n1 <-> n2", "write n1 > n2"),
             ("cut n1 > n1", "no link to itself"),
             ("delay", "missing a duration"),
             ("delay soon", "not a valid duration"),

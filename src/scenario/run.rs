@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_check::invariants::{self, Violation};
 use starling_core::wire::client::Level;
+use starling_text::counted;
 
 use super::clients::Clients;
 use super::expectation::StepResult;
@@ -118,7 +119,8 @@ impl ScenarioRun<'_> {
         if !scenario.title.is_empty() {
             self.write_line(&format!("# {}", scenario.title));
         }
-        let mut text = format!("{} nodes, {} replicas", scenario.nodes, scenario.replicas);
+        let mut text =
+            format!("{}, {}", counted(scenario.nodes, "node"), counted(scenario.replicas, "replica"));
         let zones = scenario.initial_zones();
         for zone in zones.names() {
             text += &format!("; zone {zone} has {}", zones.nodes_in(zone).join(", "));

@@ -3,6 +3,7 @@
 //!
 //! [`words`] splits a line into words, and [`request`] parses them.
 
+pub mod help;
 pub mod map;
 pub mod request;
 pub mod value_file;
@@ -122,12 +123,42 @@ pub fn parse_level(text: &str) -> Result<Level, String> {
         "one" => Ok(Level::One),
         "majority" => Ok(Level::Majority),
         "all" => Ok(Level::All),
+        "quorum" => Err(format!("{text:?} is not a consistency level: write majority")),
         _ => match text.parse() {
             Ok(0) | Err(_) => Err(format!(
                 "{text:?} is not a consistency level: use one, majority, all, or a number from 1 to 255"
             )),
             Ok(count) => Ok(Level::Count(count)),
         },
+    }
+}
+
+/// A number with its noun: `1 node`, `2 nodes`.
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
+/// A duration in the largest unit that gives a whole number, as a user would write it.
+#[must_use]
+pub fn span_text(span: Duration) -> String {
+    let units =
+        [("d", 86_400_000_000), ("h", 3_600_000_000), ("m", 60_000_000), ("s", 1_000_000), ("ms", 1_000)];
+    let micros = span.as_micros();
+    let (unit, size) =
+        units.into_iter().find(|(_, size)| micros > 0 && micros.is_multiple_of(*size)).unwrap_or(("us", 1));
+    format!("{}{unit}", micros / size)
+}
+
+/// Truncates a value for display in a table. Values can be a mebibyte long.
+#[must_use]
+pub fn abridged(value: &[u8]) -> Vec<u8> {
+    const BYTES_MAX: usize = 48;
+    match std::str::from_utf8(value) {
+        Ok(text) if text.chars().count() > BYTES_MAX => {
+            text.chars().take(BYTES_MAX).chain("...".chars()).collect::<String>().into_bytes()
+        }
+        _ => value[..value.len().min(4 * BYTES_MAX)].to_vec(),
     }
 }
 

@@ -21,6 +21,7 @@ pub struct Verb {
     shared: &'static [&'static str],
     prompt_only: &'static [&'static str],
     scenario_only: &'static [&'static str],
+    pub meaning: &'static str,
     /// The usage at a prompt.
     pub usage: &'static str,
 }
@@ -28,6 +29,7 @@ pub struct Verb {
 pub const VERBS: &[Verb] = &[
     Verb {
         name: "set",
+        meaning: "store a value, replacing the current one",
         arguments: 2,
         shared: &["w", "sloppy", "strict", "ttl"],
         prompt_only: &[],
@@ -37,6 +39,7 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "put",
+        meaning: "write a value without reading first, so that it may become a sibling",
         arguments: 2,
         shared: &["w", "sloppy", "strict", "ttl", "if-absent", "if-value"],
         prompt_only: &["context", "if-version"],
@@ -46,14 +49,16 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "get",
+        meaning: "read a key",
         arguments: 1,
         shared: &["r", "atomic"],
-        prompt_only: &["latest"],
+        prompt_only: &["latest", "show-context"],
         scenario_only: &["from"],
-        usage: "get KEY [r=one|majority|all|NUMBER] [atomic] [latest] [via=NAME] [deadline=2s]",
+        usage: "get KEY [r=one|majority|all|NUMBER] [atomic] [latest] [show-context] [via=NAME] [deadline=2s]",
     },
     Verb {
         name: "delete",
+        meaning: "delete a key",
         arguments: 1,
         shared: &["w", "sloppy", "strict", "if-value"],
         prompt_only: &["context", "if-version"],
@@ -63,6 +68,7 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "increment",
+        meaning: "add NUMBER, by default 1, to a counter",
         arguments: 1,
         shared: &["w", "atomic"],
         prompt_only: &["sloppy", "strict", "ttl"],
@@ -72,6 +78,7 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "expire",
+        meaning: "change or remove a key's TTL",
         arguments: 1,
         shared: &[],
         prompt_only: &[],
@@ -80,6 +87,7 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "map put",
+        meaning: "add a field to a map, which merges after a partition",
         arguments: 2,
         shared: &["w", "sloppy", "strict", "ttl"],
         prompt_only: &["context"],
@@ -89,6 +97,7 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "map remove",
+        meaning: "remove a field",
         arguments: 2,
         shared: &["w", "sloppy", "strict"],
         prompt_only: &["context"],
@@ -98,14 +107,16 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "map get",
+        meaning: "read all fields",
         arguments: 1,
         shared: &["r", "atomic"],
-        prompt_only: &[],
+        prompt_only: &["show-context"],
         scenario_only: &[],
-        usage: "map get KEY [r=one|majority|all|NUMBER] [atomic] [via=NAME] [deadline=2s]",
+        usage: "map get KEY [r=one|majority|all|NUMBER] [atomic] [show-context] [via=NAME] [deadline=2s]",
     },
     Verb {
         name: "explain",
+        meaning: "show each replica's copy of a key",
         arguments: 1,
         shared: &[],
         prompt_only: &[],
@@ -114,6 +125,7 @@ pub const VERBS: &[Verb] = &[
     },
     Verb {
         name: "list",
+        meaning: "list keys in order, 1,000 at a time",
         arguments: 0,
         shared: &["r", "reverse"],
         prompt_only: &["from", "to", "after", "limit", "values", "count"],
@@ -127,6 +139,16 @@ impl Verb {
     /// Looks up a verb, ignoring case.
     pub fn named(word: &str) -> Option<&'static Verb> {
         VERBS.iter().find(|verb| verb.name.eq_ignore_ascii_case(word))
+    }
+
+    /// The name of the verb that other stores call `word`.
+    pub fn known_elsewhere_as(word: &str) -> Option<&'static str> {
+        match word.to_lowercase().as_str() {
+            "del" | "rm" => Some("delete"),
+            "keys" | "ls" | "scan" => Some("list"),
+            "incr" | "incrby" | "decr" => Some("increment"),
+            _ => None,
+        }
     }
 
     /// Splits a line's words into the verb and the rest.
@@ -164,6 +186,7 @@ pub fn is_flag(name: &str) -> bool {
         name,
         "atomic"
             | "latest"
+            | "show-context"
             | "sloppy"
             | "strict"
             | "values"

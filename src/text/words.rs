@@ -5,6 +5,10 @@ use crate::verbs::Verb;
 /// All of Starling's prompts, which are stripped from pasted lines.
 const PROMPTS: [&str; 2] = ["lab>", "starling>"];
 
+/// Commands that end a process or delete data. A user who follows a suggestion must not be surprised by that.
+pub const DESTRUCTIVE: [&str; 10] =
+    ["delete", "exit", "kill", "leave", "quit", "remove", "replace", "restore", "stop", "wipe"];
+
 /// Strips a pasted prompt from the start of a line.
 pub fn without_prompt(line: &str) -> &str {
     let line = line.trim();
@@ -84,7 +88,7 @@ fn first_command(text: &str) -> (String, usize) {
 }
 
 /// Suggests known words that are similar to `word`, as a suffix for an error message. Empty if there are
-/// none.
+/// none, other than [destructive](DESTRUCTIVE) ones.
 pub fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let word = word.to_lowercase();
     let length = word.chars().count();
@@ -92,7 +96,8 @@ pub fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) ->
     let is_near = |far: usize| far <= allowed && far < length;
     let near =
         |name: &'a str| Some((strsim::osa_distance(&word, name), name)).filter(|(far, _)| is_near(*far));
-    let near: Vec<_> = known.into_iter().filter_map(near).collect();
+    let near: Vec<_> =
+        known.into_iter().filter(|name| !DESTRUCTIVE.contains(name)).filter_map(near).collect();
     let best = near.iter().map(|(far, _)| *far).min();
     let names: Vec<_> = near.iter().filter(|(far, _)| Some(*far) == best).map(|(_, name)| *name).collect();
     if names.is_empty() { String::new() } else { format!(" (did you mean {}?)", names.join(" or ")) }
@@ -155,7 +160,8 @@ mod tests {
     fn similar_words_are_suggested() {
         let known = ["status", "stop", "help", "heal"];
         assert_eq!(did_you_mean("stauts", known), " (did you mean status?)");
-        assert_eq!(did_you_mean("STOPP", known), " (did you mean stop?)");
+        assert_eq!(did_you_mean("STATUSS", known), " (did you mean status?)");
+        assert_eq!(did_you_mean("top", known), "", "stop deletes a lab");
         assert_eq!(did_you_mean("hel", known), " (did you mean help or heal?)");
         assert_eq!(did_you_mean("frobnicate", known), "");
     }

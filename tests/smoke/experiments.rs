@@ -13,7 +13,7 @@ fn readme_cart_prints_the_documented_output() {
     let lab = TestLab::start(3);
     for (command, shown) in steps.map(|step| step.split_once('\n').unwrap()) {
         let printed = lab.command(command).ok().out;
-        assert!(printed.starts_with(shown.split('…').next().unwrap()), "{command}: {printed}");
+        assert!(printed.starts_with(shown.split('…').next().unwrap().trim_end()), "{command}: {printed}");
     }
     assert_eq!(lab.run(&["map", "get", "cart"]).ok().out, "eggs=12\n");
 }

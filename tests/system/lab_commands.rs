@@ -321,3 +321,78 @@ fn node_keeps_its_ports_while_it_is_down() {
     assert_eq!(addresses(), (quic, http));
     TcpStream::connect(http).unwrap();
 }
+
+#[test]
+fn explain_shows_both_sides_of_a_partition_and_a_saved_session_replays() {
+    let (lab, place) = (TestLab::start(3), Place::new());
+    let file = place.text("session.scenario");
+    lab.command(&format!("save {file}")).failed(1, "nothing was saved");
+    for line in ["set cart milk w=all via=n1", "get cart as alice", "get cart as bob", "partition n1"] {
+        lab.command(line).ok();
+    }
+    for line in
+        ["put cart apple w=one via=n1 as alice", "put cart 'rye bread' via=n2 as bob", "lose-reply off"]
+    {
+        lab.command(line).ok();
+    }
+    let explained = lab.command("explain cart").ok().out;
+    for copy in [
+        "n1 holds apple (n1: 2), version vector {n1: 2}",
+        r#"n3 holds "rye bread" (n2: 1), version vector {n1: 1, n2: 1}"#,
+    ] {
+        assert!(explained.contains(copy), "{explained}");
+    }
+    lab.command("get cart via=n1 deadline=1s").failed(1, "");
+    for line in ["heal", "restart n1", "wait"] {
+        lab.command(line).ok();
+    }
+    let both = lab.command("get cart r=all").ok().out;
+    let context = both.split_whitespace().last().unwrap();
+    for line in [&format!("put cart milk w=all via=n1 {context}"), "get cart", "expire cart 1h"] {
+        lab.command(line).ok();
+    }
+    assert!(lab.command("explain cart").ok().out.contains("n1: 2, n2: 1"));
+
+    let saved = lab.command(&format!("save {file}")).ok().out;
+    assert!(
+        saved.contains("left out: `lose-reply off`") && saved.contains("left out: `expire cart 1h`"),
+        "{saved}"
+    );
+    let text = std::fs::read_to_string(&file).unwrap();
+    for line in
+        ["expect unavailable", "expect values apple 'rye bread'", "'s context", "expect values milk~2"]
+    {
+        assert!(text.contains(line), "{line} is not in {text}");
+    }
+    for target in ["sim", "lab"] {
+        place.run(&[target, "--scenario", &file]).ok();
+    }
+    lab.command(&format!("save {file}")).ok();
+    lab.command(&format!("save {}", place.write("notes", b"mine"))).failed(1, "is not a saved session");
+}
+
+#[test]
+fn every_command_says_what_it_did() {
+    let script =
+        "loss 0.5\nloss 0\ndelay 50 n1 > n2\ncut n2 > n1\nheal\nclock n1 +1h\nlose-reply next\nstop\n";
+    let place = Place::new();
+    let ran = place.run_with(&["lab", "--nodes", "2", "--lab", &place.text("lab")], script).ok();
+    let expected = [
+        "0.5% of the datagrams on all links are lost",
+        "0% of",
+        "delayed by 50 ms",
+        "both directions",
+        "removed",
+        "by 1h",
+        "the next write",
+    ];
+    assert!(ran.out.lines().zip(expected).all(|(line, text)| line.contains(text)), "{}", ran.out);
+    assert!(ran.out.ends_with("stopped the lab\n"), "{}", ran.out);
+
+    let lab = TestLab::start(1);
+    lab.command("load on").ok();
+    lab.command("kill n1").ok();
+    eventually("the load fails", || {
+        lab.command("load").ok().out.split_once("; ").is_some_and(|(_, failed)| !failed.starts_with("0 "))
+    });
+}

@@ -9,7 +9,7 @@ const CTRL_D: &str = "\x04";
 /// A lab of one node in a temporary directory.
 fn lab(place: &Place) -> AtTerminal {
     let mut lab = AtTerminal::run(place, &["lab", "--nodes", "1"]);
-    lab.see("1 nodes are running");
+    lab.see("1 node is running");
     lab
 }
 
@@ -181,7 +181,7 @@ fn input_typed_or_pasted_ahead_is_kept() {
     lab.see("lab> ");
     let pasted = "lab> put fruit apple\rfruit: committed at n1\rlab> get fruit\rfruit: apple";
     lab.type_keys(format!("\x1b[200~{pasted}\x1b[201~\r"));
-    lab.see("fruit: committed at n1  context=");
+    lab.see("fruit: committed at n1\r\n");
     lab.see("fruit: apple  (n1 replied)");
     lab.ask("lab> get a", "a: 1");
     assert_eq!(lab.count("unknown command"), 0, "{}", lab.all());
@@ -216,4 +216,17 @@ fn terminal_is_restored_however_the_user_quits_a_shell() {
         signal(u64::from(shell.child.id()), by);
         assert!(!shell.ends().success(), "{by}");
     }
+}
+
+#[test]
+fn prompt_shows_a_context_only_for_siblings_or_on_request() {
+    let place = Place::new();
+    let mut lab = lab(&place);
+    lab.ask("put k a", "k: committed");
+    lab.ask("get k", "k: a");
+    lab.ask("put k b context=last", "k: committed");
+    assert_eq!(lab.count("  context="), 0);
+    lab.ask("get k show-context", "k: b  (n1 replied)  context=");
+    lab.ask("put k c", "2 concurrent values");
+    lab.ask("get k", "with this context)  context=");
 }

@@ -88,7 +88,7 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "NAMES", value_parser = ZoneList::parse)]
     zones: Option<ZoneList>,
     /// Directory for the lab's data and logs [default: a temporary directory]
-    #[arg(long, value_name = "DIR", value_parser = local_path())]
+    #[arg(long, visible_alias = "lab", value_name = "DIR", value_parser = local_path())]
     dir: Option<PathBuf>,
     /// Leave the lab running in the background
     #[arg(long, requires = "dir", conflicts_with = "command")]
@@ -312,14 +312,19 @@ fn greeting(dir: &std::path::Path, record: &LabRecord, page: Option<&str>) -> St
     let dir = dir.display();
     let page = page.map_or_else(|| format!("starling lab --dir {dir} web"), str::to_owned);
     format!(
-        "{count} nodes are running in {dir}\n{addresses}\n\
+        "{running} in {dir}\n{addresses}\n\
          store data:    starling set KEY VALUE --lab {dir}\n\
          \x20              starling get KEY --lab {dir}\n\
-         add faults:    starling lab --dir {dir} 'partition n1,n2 | n3'      (`help` lists more)\n\
+         add faults:    starling lab --dir {dir} '{fault}'      (`help` lists more)\n\
          in a browser:  {page}",
-        count = record.nodes.len(),
+        running = running(record.nodes.len()),
+        fault = if record.nodes.len() < 3 { "kill n1" } else { "partition n1,n2 | n3" },
         addresses = addresses.join("\n"),
     )
+}
+
+fn running(nodes: usize) -> String {
+    if nodes == 1 { "1 node is running".to_owned() } else { format!("{nodes} nodes are running") }
 }
 
 /// A temporary directory that is removed when dropped.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use starling_text::help;
 use starling_text::request::{self, Operation, ShownContexts};
+use starling_text::verbs::Dialect;
 use starling_text::words::{self, without_prompt};
 
 use crate::args::connection::ConnectionArgs;
@@ -14,7 +16,7 @@ use crate::prompt::completion::Completion;
 use crate::prompt::editor::{PromptText, say};
 use crate::prompt::lines::{Line, LineReader};
 use crate::prompt::terminal::{CloseTerminalOnDrop, Terminal};
-use crate::requests::answer;
+use crate::requests::answer::{self, Answer};
 use crate::requests::session::Session;
 
 /// Run operations interactively or from stdin, one per line
@@ -34,7 +36,7 @@ or JSON objects:
 
 set replaces the current value; put without a context or condition adds a sibling. \
 Every operation also accepts via=NAME and deadline=2s. LEVEL is one, majority, all or a number. \
-context=last uses the context most recently printed for the key. After --, the next words are the key and \
+context=last uses the latest context of the key. After --, the next words are the key and \
 value even if they look like options.
 
 Examples:
@@ -56,7 +58,7 @@ const PROMPT: PromptText =
 const OPERATIONS: &str = "  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
-  get KEY [r=LEVEL] [atomic] [latest]
+  get KEY [r=LEVEL] [atomic] [latest] [show-context]
   delete KEY [context=C] [w=LEVEL] [sloppy|strict]
   delete KEY if-value=OLD|if-version=N
   increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
@@ -70,12 +72,9 @@ const OPERATIONS: &str = "  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] 
 
 /// The text that `help` prints below the operations.
 const NOTES: &str = "\
-set replaces the current value; put without a context or condition adds a sibling.
+set replaces the current value; put alone adds a sibling.
 Every operation also accepts via=NAME and deadline=2s.
-LEVEL is one, majority, all or a number.
-context=last uses the context most recently printed for the key.
-list prints 1,000 keys at a time.
-Type exit to quit.";
+`help put` explains the options of put, and exit quits.";
 
 impl ShellArgs {
     pub(crate) fn run(self) -> CommandResult {
@@ -110,7 +109,9 @@ impl ShellArgs {
                 _ if line.starts_with('#') => continue,
                 "exit" | "quit" => break,
                 text if text.split(' ').next() == Some("help") && !self.shown.json => {
-                    output::line(&format!("Operations:\n{OPERATIONS}\n\n{NOTES}"));
+                    let of_verb =
+                        text.split_whitespace().nth(1).and_then(|verb| help::of_verb(verb, Dialect::Prompt));
+                    output::line(&of_verb.unwrap_or_else(|| format!("Operations:\n{OPERATIONS}\n\n{NOTES}")));
                     continue;
                 }
                 _ => {}
@@ -119,7 +120,8 @@ impl ShellArgs {
                 Ok(operation) => {
                     let answer = session.run(&operation, is_person);
                     failed |= !answer.is_success();
-                    output::line(&answer.render(&operation, session.names(), self.shown));
+                    let render = if is_person { Answer::render_briefly } else { Answer::render };
+                    output::line(&render(&answer, &operation, session.names(), self.shown));
                     contexts.remember(&operation.key, answer.context());
                     if is_person {
                         operation.options.assumed.iter().for_each(|assumed| say(assumed));

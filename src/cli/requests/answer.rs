@@ -167,7 +167,28 @@ impl Answer {
         }
     }
 
-    /// Formats the result for a prompt.
+    /// Like [`render`](Answer::render), for a person at a prompt. A context would bury the result, so it is shown
+    /// only if there are siblings to resolve, or on request.
+    pub(crate) fn render_briefly(
+        &self,
+        operation: &Operation,
+        names: &NodeNames,
+        shown: OutputOptions,
+    ) -> String {
+        let brief = match self {
+            _ if shown.json || operation.options.shows_context => None,
+            Answer::Written(written) if written.siblings <= 1 => {
+                Some(Answer::Written(Written { context: None, ..written.clone() }))
+            }
+            Answer::Read(read) if shown_values(read, operation).len() <= 1 || !read.fields.is_empty() => {
+                Some(Answer::Read(ReadAnswer { context: None, ..read.clone() }))
+            }
+            _ => None,
+        };
+        brief.as_ref().unwrap_or(self).render(operation, names, shown)
+    }
+
+    /// Formats the result as text or as JSON.
     pub(crate) fn render(&self, operation: &Operation, names: &NodeNames, shown: OutputOptions) -> String {
         let format = if shown.json { Answer::json } else { Answer::line };
         format(self, operation, names, shown.base64)
@@ -301,23 +322,14 @@ pub(crate) fn record_text(record: &Result<Option<Record>, Problem>, base64: bool
                 .siblings()
                 .iter()
                 .map(|sibling| match &sibling.value {
-                    Some(value) => format!("{} by {}", text::shown(&abridged(value), base64), sibling.dot),
+                    Some(value) => {
+                        format!("{} by {}", text::shown(&text::abridged(value), base64), sibling.dot)
+                    }
                     None => format!("a deletion by {}", sibling.dot),
                 })
                 .collect();
             if record.is_map() { format!("{{{}}}", siblings.join(", ")) } else { siblings.join(" | ") }
         }
-    }
-}
-
-/// Truncates a value for display in a table. Values can be a mebibyte long.
-fn abridged(value: &[u8]) -> Vec<u8> {
-    const BYTES_MAX: usize = 48;
-    match std::str::from_utf8(value) {
-        Ok(text) if text.chars().count() > BYTES_MAX => {
-            text.chars().take(BYTES_MAX).chain("...".chars()).collect::<String>().into_bytes()
-        }
-        _ => value[..value.len().min(4 * BYTES_MAX)].to_vec(),
     }
 }
 

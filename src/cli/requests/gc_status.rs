@@ -20,7 +20,7 @@ pub(super) struct GcStatusJson {
 }
 
 /// The reason as one sentence.
-pub(super) fn sentence(gc_status: &GcStatus, names: &NodeNames) -> String {
+pub(crate) fn sentence(gc_status: &GcStatus, names: &NodeNames) -> String {
     let wait = match &gc_status.wait {
         Ok(wait) => wait,
         Err(problem) => return format!("cannot determine why the tombstone is kept: {problem}"),

@@ -1,6 +1,6 @@
 //! Executes the commands that the prompt and scenarios share.
 
-use starling_scenario::command::Command;
+use starling_scenario::command::{Command, FaultChange, Links};
 use starling_scenario::zones::Zones;
 
 use super::Lab;
@@ -16,7 +16,8 @@ impl Lab {
                 prepend(format!("cut: {}", groups_text.join(" | ")), later)
             }
             Command::Fault(links, change) => {
-                self.change_faults(|faults, nodes| faults.change(links, *change, nodes))?
+                let later = self.change_faults(|faults, nodes| faults.change(links, *change, nodes))?;
+                prepend(fault_line(links, *change), later)
             }
             Command::RoundTrip(pairs, millis) => {
                 let later = self.set_round_trip(pairs, *millis)?;
@@ -46,6 +47,35 @@ impl Lab {
             }
             Command::Status | Command::Stop => Vec::new(),
         })
+    }
+}
+
+fn fault_line(links: &Links, change: FaultChange) -> String {
+    let place = match links {
+        Links::All => "all links".to_owned(),
+        Links::Between { from, to, both } => {
+            format!("{} {} {}", from.join(","), if *both { "<>" } else { ">" }, to.join(","))
+        }
+    };
+    let share = |per_mille: u16, verb| {
+        format!("{}% of the datagrams on {place} are {verb}", f32::from(per_mille) / 10.0)
+    };
+    match change {
+        FaultChange::Cut if matches!(links, Links::Between { both: false, .. }) => {
+            format!(
+                "cut: {place}; within seconds both directions fail, because acknowledgements and replies are lost too"
+            )
+        }
+        FaultChange::Cut => format!("cut: {place}"),
+        FaultChange::Delay { mean_ms, jitter_ms: 0 } => {
+            format!("datagrams on {place} are delayed by {mean_ms} ms")
+        }
+        FaultChange::Delay { mean_ms, jitter_ms } => {
+            format!("datagrams on {place} are delayed by {mean_ms} ± {jitter_ms} ms")
+        }
+        FaultChange::Loss(per_mille) => share(per_mille, "lost"),
+        FaultChange::Duplicate(per_mille) => share(per_mille, "duplicated"),
+        FaultChange::Reorder(per_mille) => share(per_mille, "reordered"),
     }
 }
 

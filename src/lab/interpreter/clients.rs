@@ -15,6 +15,7 @@ pub(super) fn run(
     journal: &Journal,
     mut operation: Operation,
     request: &ControlRequest,
+    is_at_prompt: bool,
 ) -> Operated {
     let Operation { action, key, options } = &mut operation;
     let client = options.scenario.client.clone();
@@ -27,7 +28,7 @@ pub(super) fn run(
     let via = options.via.as_ref().map(|via| via.as_str().to_lowercase());
     journal.begin(client.as_deref().unwrap_or(OTHER_CLIENT), via, key, &request_text(action));
 
-    let answer = session.operate(&operation, request);
+    let answer = session.operate(&operation, request, is_at_prompt);
     // A read that finds no record clears the client's context.
     let has_read = answer.verdict == Verdict::Ok && matches!(operation.action, Action::Get | Action::MapGet);
     if let Some(client) = &client
@@ -52,8 +53,7 @@ fn request_text(action: &Action) -> String {
     }
 }
 
-/// The line that the prompt prints, without the key and the context.
+/// The line that the prompt prints, without the key.
 fn response_text<'a>(line: &'a str, key: &[u8]) -> &'a str {
-    let line = line.strip_prefix(&format!("{}: ", starling_text::shown(key, false))).unwrap_or(line);
-    line.rsplit_once("  context=").map_or(line, |(response, _)| response)
+    line.strip_prefix(&format!("{}: ", starling_text::shown(key, false))).unwrap_or(line)
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_client::{Client, ConnectOptions, Topology};
-use starling_core::causality::ContextToken;
+use starling_core::causality::{ContextToken, Dot};
+use starling_core::wire::client::{GcStatus, Outcome};
 use starling_redis::Pipelines;
 use starling_scenario::snapshot::Verdict;
 use starling_text::request::Operation;
@@ -41,18 +42,36 @@ pub trait Frontend {
 pub trait Session {
     fn client(&self) -> &Client;
 
-    fn operate(&mut self, operation: &Operation, request: &ControlRequest) -> Operated;
+    /// `is_at_prompt` leaves out most contexts, which the prompt remembers.
+    fn operate(&mut self, operation: &Operation, request: &ControlRequest, is_at_prompt: bool) -> Operated;
 }
 
 /// The result of an operation on a key.
 pub struct Operated {
     /// The text that the prompt prints.
     pub out: String,
-    /// The result as plain text, whatever format the request asks for.
+    /// The result as plain text without its context, whatever format the request asks for.
     pub line: String,
     pub verdict: Verdict,
     /// The context that a successful read or write returned.
     pub context: Option<ContextToken>,
+    /// The dot of a write.
+    pub dot: Option<Dot>,
+    pub observed: Observed,
+    /// The replica that replied, if only one did.
+    pub only_replica: Option<String>,
+}
+
+/// A result in the terms of a scenario's expectations.
+#[derive(PartialEq, Eq)]
+pub enum Observed {
+    Outcome(Outcome),
+    Values(Vec<Bytes>),
+    Keys(Vec<Bytes>),
+    Deleted,
+    Absent,
+    Unavailable,
+    Other,
 }
 
 /// The data that a command shows.
@@ -64,6 +83,6 @@ pub enum View<'a> {
     Matrix(Client),
     /// The replicas of a key, or else each node's share of the ring.
     Ring(Option<Bytes>, Topology),
-    /// The usage and description of some commands.
-    Help(Vec<[&'static str; 2]>),
+    /// Why a tombstone is kept.
+    GcStatus(GcStatus, Client),
 }

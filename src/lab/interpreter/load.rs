@@ -1,5 +1,7 @@
 //! Argument parsing and output for the lab's `load` command.
 
+use starling_text::counted;
+
 use crate::load::{LoadOptions, LoadReport, WriteCounts};
 
 pub(super) const USAGE: &str = "load [on|off|RATE] [keys=200]";
@@ -32,13 +34,14 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<LoadOptions>, String> {
 pub(super) fn describe(report: &LoadReport) -> Vec<String> {
     let mut lines = vec![match report.options {
         Some(LoadOptions { rate, keys }) => {
-            format!("the load is on: {rate} operations per second on {keys} keys")
+            format!("the load is on: {} per second on {}", counted(rate, "operation"), counted(keys, "key"))
         }
         None => "the load is off".to_owned(),
     }];
     let WriteCounts { acknowledged, checked, lost } = report.writes;
-    if acknowledged > 0 {
-        lines.push(format!("{acknowledged} writes acknowledged, {checked} read back, {lost} lost"));
+    if acknowledged + report.failed > 0 {
+        let (writes, failed) = (counted(acknowledged, "write"), counted(report.failed, "request"));
+        lines.push(format!("{writes} acknowledged, {checked} read back, {lost} lost; {failed} failed"));
     }
     lines
 }

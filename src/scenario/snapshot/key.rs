@@ -140,7 +140,9 @@ impl ActorNames {
         entries
     }
 
-    fn of(&self, actor: Actor) -> String {
+    /// An actor that belongs to no known node is shown by its id.
+    #[must_use]
+    pub fn of(&self, actor: Actor) -> String {
         self.names.get(&actor).cloned().unwrap_or_else(|| format!("{:06x}", actor.0 >> 40))
     }
 }

@@ -66,6 +66,8 @@ pub struct Options {
     pub atomic: bool,
     /// Whether a get shows only the value with the newest timestamp.
     pub latest: bool,
+    /// Whether an interactive prompt prints the context of a get that finds no siblings.
+    pub shows_context: bool,
     /// Whether hints count towards `w`. `None` leaves the choice to the client library.
     pub sloppy: Option<bool>,
     /// The context of the values that the write replaces.
@@ -241,6 +243,7 @@ impl Options {
             match name {
                 "atomic" => self.atomic = on,
                 "latest" => self.latest = on,
+                "show-context" => self.shows_context = on,
                 "values" => self.values = on,
                 "count" => self.count = on,
                 "reverse" => self.reverse = on,

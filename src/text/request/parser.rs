@@ -47,7 +47,10 @@ pub(super) fn unknown_verb(word: &str) -> String {
         return "expected map put KEY FIELD [VALUE], map remove KEY FIELD or map get KEY".to_owned();
     }
     let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
-    let near = did_you_mean(word, names.iter().copied().chain(["help", "exit"]));
+    if let Some(verb) = Verb::known_elsewhere_as(word) {
+        return format!("unknown operation {word:?}; here it is called `{verb}`");
+    }
+    let near = did_you_mean(word, names.iter().copied().chain(["help"]));
     format!("unknown operation {word:?}{near}; the operations are {}", names.join(", "))
 }
 
@@ -307,14 +310,20 @@ pub fn reads_file(words: &[String]) -> bool {
     Verb::named(verb).is_some_and(Verb::takes_value) && key != "--" && names_file(flag, file)
 }
 
-/// Rewrites `put KEY --file FILE` with an absolute path, for a process with a different working directory.
-/// Returns `None` for any other command.
+/// Rewrites `put KEY --file FILE` or the lab's `save FILE` with an absolute path, for a process with a different
+/// working directory. Returns `None` for any other command.
 pub fn with_full_path(words: &[String]) -> Option<String> {
+    let absolute = |file: &String| std::path::absolute(file).ok()?.into_os_string().into_string().ok();
+    if let [verb, file] = words
+        && verb.eq_ignore_ascii_case("save")
+    {
+        return Some(shell_words::join([verb, &absolute(file)?]));
+    }
     let [verb, key, flag, file, options @ ..] = words else { return None };
     if !reads_file(words) {
         return None;
     }
-    let file = std::path::absolute(file).ok()?.into_os_string().into_string().ok()?;
+    let file = absolute(file)?;
     Some(shell_words::join([verb, key, flag, &file].into_iter().chain(options)))
 }
 

@@ -59,7 +59,7 @@ fn data_in_a_given_directory_survives_and_a_killed_command_reports_its_signal() 
     assert_eq!(exec("cd / && starling set k v && kill -KILL $$").code, Some(137));
     assert_eq!(exec("starling get k && starling lab stop").ok().out, "v\n");
     let mut resized = lab(&place, &["--dir", "kept", "--nodes", "2", "--exec", "touch ran"]);
-    run(&mut resized).failed(1, "has 1 nodes");
+    run(&mut resized).failed(1, "has 1 node;");
     assert!(!place.path("ran").exists() && processes_with(&place.text("kept")).is_empty());
 }
 

@@ -50,7 +50,7 @@ fn run_in(lab: &detached::Started, args: &LabArgs, line: &OsStr, signals: &Signa
     // `starling` refuses to run if both `STARLING_CONNECT` and `STARLING_LAB` are set.
     command.env_remove("STARLING_CONNECT").env_remove(THREADS_VARIABLE);
     let nodes = lab.record.names();
-    eprintln!("lab: {} nodes are running in {}", nodes.len(), lab.dir.display());
+    eprintln!("lab: {} in {}", super::running(nodes.len()), lab.dir.display());
     if let Some(page) = &lab.page {
         eprintln!("lab: in a browser: {page}");
     }

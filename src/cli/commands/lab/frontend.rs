@@ -11,7 +11,7 @@ use starling_core::wire::client::Outcome;
 use starling_http::tokens::{self, Tokens};
 use starling_lab::cluster::Lab;
 use starling_lab::control::ControlRequest;
-use starling_lab::interpreter::frontend::{self, Frontend, Operated, View};
+use starling_lab::interpreter::frontend::{self, Frontend, Observed, Operated, View};
 use starling_lab::process::TOKENS_FILE;
 use starling_lab::web::SeedParser;
 use starling_redis::{Address, Listener, Options, Pipelines};
@@ -23,9 +23,11 @@ use crate::cluster::wait::wait_until_caught_up;
 use crate::commands::gateway::{DEADLINE, access_of};
 use crate::commands::members::{self, matrix};
 use crate::commands::{ring, sim, token};
-use crate::output::{self, Columns, OutputOptions, escape};
+use crate::output::node_names::NodeNames;
+use crate::output::{self, OutputOptions, escape};
 use crate::requests::answer::Answer;
 use crate::requests::atomic::Update;
+use crate::requests::gc_status;
 use crate::requests::session::Session;
 
 const TOKEN_NAME: &str = "lab";
@@ -57,7 +59,9 @@ impl Frontend for CommandLine {
             }
             View::Matrix(client) => matrix::render(&matrix::ask(&client), shown.json),
             View::Ring(key, topology) => ring::render(&topology, key.as_deref(), shown)?,
-            View::Help(usages) => help(usages),
+            View::GcStatus(status, client) => {
+                gc_status::sentence(&status, &NodeNames::of_members(&client.members()))
+            }
         })
     }
 
@@ -113,51 +117,56 @@ impl frontend::Session for Session {
         Session::client(self)
     }
 
-    fn operate(&mut self, operation: &Operation, request: &ControlRequest) -> Operated {
+    fn operate(&mut self, operation: &Operation, request: &ControlRequest, is_at_prompt: bool) -> Operated {
         let answer = self.run(operation, request.is_interactive);
         let shown = OutputOptions { json: request.json, base64: request.base64 };
+        let render = if is_at_prompt { Answer::render_briefly } else { Answer::render };
+        let (dot, replicas) = match &answer {
+            Answer::Written(written) if written.hinted.is_empty() => (written.dot, &written.acks[..]),
+            Answer::Written(written) => (written.dot, &[][..]),
+            Answer::Read(read) => (None, &read.replies[..]),
+            _ => (None, &[][..]),
+        };
+        let line = escape::without_styles(&answer.line(operation, self.names(), false));
         Operated {
-            out: answer.render(operation, self.names(), shown),
-            line: escape::without_styles(&answer.line(operation, self.names(), false)),
+            out: render(&answer, operation, self.names(), shown),
+            line: line.rsplit_once("  context=").map_or(&*line, |(result, _)| result).to_owned(),
             verdict: verdict(&answer),
             context: answer.context(),
+            dot,
+            observed: observed(&answer),
+            only_replica: (replicas.len() == 1 && self.client().owners("").len() > 1)
+                .then(|| self.names().of(replicas[0])),
         }
     }
 }
 
 fn verdict(answer: &Answer) -> Verdict {
-    match answer {
+    match observed(answer) {
         _ if answer.is_success() => Verdict::Ok,
-        Answer::Written(written) if written.outcome == Outcome::Unknown => Verdict::Unknown,
-        Answer::Updated(Update::Failed(WriteError::Unknown(_))) => Verdict::Unknown,
+        Observed::Outcome(Outcome::Unknown) => Verdict::Unknown,
         _ => Verdict::Failed,
     }
 }
 
-fn help(usages: Vec<[&str; 2]>) -> String {
-    let mut columns = Columns::new(&["command", "what it does"]);
-    usages.into_iter().for_each(|row| columns.row(row));
-    columns.text()
-}
-
-#[cfg(test)]
-mod tests {
-    use starling_lab::interpreter::{command_names, usages};
-    use starling_scenario::command::VERBS;
-
-    use super::*;
-
-    #[test]
-    fn every_command_completes_and_is_in_the_help() {
-        let all = help(usages(None));
-        for (verb, usage, _) in VERBS {
-            assert!(command_names().contains(verb), "{verb}");
-            assert!(all.contains(usage), "{usage}");
+fn observed(answer: &Answer) -> Observed {
+    match answer {
+        Answer::Written(written) if written.found.is_some() => Observed::Outcome(Outcome::NotApplied),
+        Answer::Written(written) => Observed::Outcome(written.outcome),
+        Answer::Updated(Update::Number(_) | Update::Ttl(_)) => Observed::Outcome(Outcome::Committed),
+        Answer::Updated(Update::Failed(WriteError::Unknown(_))) => Observed::Outcome(Outcome::Unknown),
+        Answer::Updated(_) => Observed::Outcome(Outcome::NotApplied),
+        _ if !answer.is_success() => Observed::Unavailable,
+        Answer::Read(read) => {
+            match Vec::from_iter(read.values.iter().filter_map(|sibling| sibling.value.clone())) {
+                values if !values.is_empty() => Observed::Values(values),
+                _ if read.deleted => Observed::Deleted,
+                _ => Observed::Absent,
+            }
         }
-        for word in command_names() {
-            assert!(all.lines().any(|line| line.starts_with(word)), "{word}");
-            let forms = if word == "map" { 3 } else { 1 };
-            assert_eq!(help(usages(Some(word))).lines().count(), 1 + forms, "{word}");
+        Answer::Listed(Ok(list)) if list.count.is_none() && list.next.is_none() => {
+            Observed::Keys(list.keys.clone())
         }
+        Answer::Listed(_) | Answer::Explained(_) => Observed::Other,
     }
 }

@@ -51,6 +51,23 @@ impl Rule {
         matches!(self.writes, Writes::Next(0) | Writes::Share { per_mille: 0, .. })
             || self.fault == ClientFault::DelayReply { millis: 0 }
     }
+
+    /// What will happen, as a sentence.
+    #[must_use]
+    pub fn effect(&self) -> String {
+        let (fault, name) = match self.fault {
+            ClientFault::LoseRequest => ("lost".to_owned(), "lose-request"),
+            ClientFault::LoseReply => ("executed, but not answered".to_owned(), "lose-reply"),
+            ClientFault::DelayReply { millis } => (format!("answered {millis} ms late"), "delay-reply"),
+        };
+        let writes = match self.writes {
+            _ if self.is_off() => return format!("{name} is off"),
+            Writes::Next(1) => "the next write".to_owned(),
+            Writes::Next(count) => format!("the next {count} writes"),
+            Writes::Share { per_mille, .. } => format!("{}% of the writes", f32::from(per_mille) / 10.0),
+        };
+        format!("{writes} from other clients will be {fault}; this prompt's writes are exempt")
+    }
 }
 
 fn delay(words: &[String]) -> Result<Rule, String> {
