@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::browser::Browser;
 use crate::deployment::Cluster;
 use crate::lab::TestLab;
-use crate::program::{eventually, is_installed};
+use crate::program::{Place, eventually, is_installed};
 
 #[track_caller]
 pub(crate) fn output(program: &str, arguments: &[&str]) -> String {
@@ -31,6 +31,23 @@ fn python_speaks_http3_on_the_node_port() {
         assert_eq!(cluster.run("get fruit").ok().out, "apple\n");
         let stop = format!("{line} {}", cluster.nodes[0].child.id());
         cluster.with_words(&stop, |words| output("python3", words));
+    }
+}
+
+#[test]
+fn python_examples_in_the_readme_and_the_manual_use_quic() {
+    if !is_installed(&["python3", "-c", "import curl_cffi"], "pip install curl_cffi") {
+        return;
+    }
+    let place = Place::new();
+    for page in [include_str!("../../../README.md"), include_str!("../../../docs/applications/http.md")] {
+        let example = page.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
+        let script = place.write("fruit.py", format!("{example}print(db.get('/metrics').text)\n").as_bytes());
+        let printed = place.run(&["lab", "--nodes", "1", "--exec", &format!("python3 {script}")]).ok().out;
+        assert!(
+            printed.starts_with("apple\n") && printed.contains(r#"{code="200",protocol="h3"} 2"#),
+            "{printed}"
+        );
     }
 }
 
