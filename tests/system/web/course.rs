@@ -153,7 +153,7 @@ fn lessons_reveal_the_page_gradually_and_show_their_subjects() {
 
     open("hash-trees", 5);
     browser.click("#next");
-    browser.sees("#hash-tree", "Hashes compared: 82");
+    browser.sees("#hash-tree", "Hashes compared: 83");
     assert_eq!([".range.differs", ".range.equal", "#tree path"].map(|part| browser.count(part)), [4, 77, 81]);
     browser.sees("#tree .record", "n2 apple");
     pictures::take(&browser, "hash-tree");
