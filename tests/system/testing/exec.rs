@@ -57,7 +57,7 @@ fn data_in_a_given_directory_survives_and_a_killed_command_reports_its_signal() 
     let exec =
         |line| run(&mut lab(&place, &["--dir", "kept", "--nodes", "1", "--replicas", "1", "--exec", line]));
     assert_eq!(exec("cd / && starling set k v && kill -KILL $$").code, Some(137));
-    assert_eq!(exec("starling get k && starling lab stop").ok().out, "v\n");
+    assert_eq!(exec("starling get k && starling lab stop").ok().out, "v\nstopped the lab\n");
     let mut resized = lab(&place, &["--dir", "kept", "--nodes", "2", "--exec", "touch ran"]);
     run(&mut resized).failed(1, "has 1 node;");
     assert!(!place.path("ran").exists() && processes_with(&place.text("kept")).is_empty());
