@@ -153,7 +153,7 @@ impl Translator {
         self.values.get(&(key.clone(), value.clone())).map_or(value, |(_, name)| name).clone()
     }
 
-    /// What the step could expect, strongest first.
+    /// The candidate expectations for a result, strongest first.
     fn expectations(&self, key: &Bytes, observed: &Observed) -> Result<Vec<String>, &'static str> {
         const FAILED: &str = "unknown or not applied";
         let list = |name: &str, items: Vec<Bytes>| {

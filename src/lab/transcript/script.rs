@@ -125,7 +125,7 @@ impl Script<'_> {
         (self.kept().count(), self.kept().filter(|step| !step.expectations.is_empty()).count())
     }
 
-    /// What the scenario lacks, as lines for the user.
+    /// The messages that name the omitted commands and the unchecked results.
     pub(super) fn omissions(&self) -> Vec<String> {
         let left_out = self.steps.iter().filter_map(Step::omission);
         let unstable = Vec::from_iter(

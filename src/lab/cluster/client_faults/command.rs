@@ -52,7 +52,7 @@ impl Rule {
             || self.fault == ClientFault::DelayReply { millis: 0 }
     }
 
-    /// What will happen, as a sentence.
+    /// Describes the effect of the command in one sentence.
     #[must_use]
     pub fn effect(&self) -> String {
         let (fault, name) = match self.fault {

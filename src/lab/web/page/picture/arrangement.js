@@ -91,7 +91,7 @@ function textLabels() {
   return [...names, label("key", text, beside)];
 }
 
-/** The ends of the faulty links, unless there are so many that each hardly matters. */
+/** The ends of the faulty links, which labels avoid. Empty if there are too many to avoid. */
 function faultyLinks() {
   const { faults } = state.snapshot;
   return faults.length > LABELLED_FAULTS_MAX ? [] : faults.map(({ from, to }) => [from, to].map(layout().at));
