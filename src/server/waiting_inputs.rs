@@ -3,6 +3,9 @@
 //! The disk executes these requests in order, so one cache miss would stall every other request and the
 //! heartbeats. Instead the request waits here, before the node has seen it. To the protocol that is the same as
 //! a delay in the network.
+//!
+//! The node still blocks on a read if a replica's hash differs from the coordinator's, on the first miss after a long run
+//! of hits, and when a request reaches a slot that has not been verified since the start.
 
 mod bulk;
 

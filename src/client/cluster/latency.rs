@@ -159,6 +159,7 @@ impl ResponseTimes {
     }
 
     /// How long a node at this `distance` may leave requests of a kind unanswered before it is [stalled](Stall).
+    /// The first large write has no such limit, so it waits for the client's `patience`.
     pub(crate) fn stall_limit(&self, kind: RequestKind, distance: Duration) -> Duration {
         match (kind, self.of(kind).and_then(Timing::late_after)) {
             (_, Some(late_after)) => Stall::limit(late_after),

@@ -238,7 +238,7 @@ impl Node {
     }
 
     /// Charges the bytes read by the scrub to the repair budget. Returns how long the scrub must wait before
-    /// reading more.
+    /// reading more. No other call changes a running node without an input.
     pub fn charge_scrub(&mut self, now: Now, bytes: u64) -> Duration {
         let budget = self.antientropy.budget_mut();
         if bytes > 0 {

@@ -3,6 +3,9 @@
 //! An edit can remove only entries that the local replica has. If the client's context covers more, the
 //! coordinator catches up from a majority. For an exact context it then tries all replicas. Unless there may be
 //! hints, whatever none of them has was garbage-collected or lost, so the edit then goes ahead.
+//!
+//! An edit whose context the client library has read goes to the node that did that read. Any other coordinator catches up
+//! from a quorum, and then goes ahead. Below a majority, it does so even without that quorum.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

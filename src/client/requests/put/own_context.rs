@@ -2,6 +2,9 @@
 //!
 //! All attempts then remove the same values. If each coordinator read the key instead, a late attempt could remove a
 //! value that was written after the operation had taken effect.
+//!
+//! A counter refuses a first attempt if another node has begun counting since the read, and the client then reads again
+//! (`delete_of_a_busy_counter`). A retry leaves the new partial sum instead (`retried_delete_of_a_counter`).
 
 use std::sync::Arc;
 

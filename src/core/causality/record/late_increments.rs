@@ -9,6 +9,10 @@
 //! A (cut off)   sum 2 ──▶ sum 22 ─────────────────────────┐
 //! B, C          sum 2 ──▶ value 3, includes 2 of 2 ──▶ merge: includes 2 of 22 ──▶ ballot: value 23, 22 of 22
 //! ```
+//!
+//! Like an atomic increment, a late one keeps the value's TTL (`late_increment_with_a_ttl`). To outlive the value, it would
+//! have to be a sibling, which would block conditional writes. If it arrives after the value has expired, it counts from
+//! zero (`increment_after_expiry`).
 
 use super::counter::{PartialSum, number_put};
 use super::{Parts, Record};
