@@ -185,10 +185,16 @@ def gc(cluster: Cluster, keys: int) -> Workload:
 
 
 def compaction(cluster: Cluster, keys: int) -> Workload:
-    overwrites = "bench --mix update --keys 5000 --value-size 8000"
+    """Imports, because `bench` would overwrite the probe's key too, and gets would wait for that sync."""
     before = cluster.logged("compacting the value log", "n1")
-    cluster.in_background(f"{overwrites} --in-flight 16 --seconds 600")
-    wait_until("a compaction", lambda: cluster.logged("compacting the value log", "n1") > before)
+
+    def overwrite_until_compacting() -> bool:
+        if not cluster.background or cluster.background[-1].poll() is not None:
+            values = ((f"large/{n}", base64.b64encode(os.urandom(6_000)).decode()) for n in range(5_000))
+            cluster.in_background(f"import {cluster.file('large.tsv', values)} --in-flight 16")
+        return cluster.logged("compacting the value log", "n1") > before
+
+    wait_until("a compaction", overwrite_until_compacting)
     yield True
 
 
