@@ -2,7 +2,7 @@
 """Runs a session store on three nodes, through the Redis gateway, while one node is down for part of the time.
 
 Fails if a request fails, a session is lost or comes back, or records, memory or disk use do not level off.
-Prints one line of CSV per sample. With the import and the final check, it takes about 75 minutes.
+Prints one line of CSV per sample. With the import and the final check, it takes an hour or more.
 Needs Linux, and gnuplot for --plot.
 """
 
