@@ -6,7 +6,7 @@ set multiplot layout 2,2
 set border 3
 set tics nomirror
 set grid ytics
-set key bottom right horizontal samplen 1
+set key top right samplen 1
 set xlabel "minute"
 set object rectangle from real(ARG3), graph 0 to real(ARG4), graph 1 behind fillcolor "#eeeeee" fillstyle solid noborder
 set label "n3 down" at (real(ARG3) + real(ARG4)) / 2, graph 0.22 center
@@ -15,6 +15,7 @@ nodes = "n1 n2 n3"
 
 set title "Records, millions"
 plot for [n in nodes] ARG1 using "minute":(column(n." records") / 1e6) linewidth 2 title n
+set key bottom right horizontal
 set yrange [0:*]
 set title "Resident memory, MiB"
 plot for [n in nodes] ARG1 using "minute":(column(n." memory")) linewidth 2 title n
