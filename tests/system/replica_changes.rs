@@ -40,6 +40,13 @@ fn replica_count_goes_up_and_down_without_failed_requests() {
     all_are_there(&client, &keys);
 }
 
+/// The node that bootstraps first pings the others before they can answer, and repeats that only after a pause.
+#[test]
+fn change_right_after_bootstrap_does_not_take_members_for_lost() {
+    let cluster = Cluster::found();
+    cluster.members(&["set", "--replicas", "1", "--dry-run"]).ok();
+}
+
 #[test]
 fn cancelled_change_keeps_the_replica_count() {
     let mut cluster = Cluster::found();

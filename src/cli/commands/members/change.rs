@@ -2,7 +2,6 @@
 
 use std::io::{IsTerminal, Write, stdin};
 
-use futures_lite::future::block_on;
 use starling_core::id::NodeId;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::entry::Entry;
@@ -13,7 +12,7 @@ use starling_core::wire::client::{MemberView, RingAnswer, RingRequest, Topology}
 use starling_scenario::command;
 
 use super::address::{parse_member, resolve};
-use super::leader::{ask_leader, await_joins, cancel, follow};
+use super::leader::{ask_leader, await_joins, cancel, follow, leader_topology};
 use super::preview::Preview;
 use crate::args::connection::ConnectionArgs;
 use crate::cluster::status::ask_reachable;
@@ -343,12 +342,7 @@ fn change(
     let client = session.client();
     let mut leader = options.connection.via.clone();
     let RingAnswer { ring, initial_members, .. } = ask_leader(client, &mut leader)?;
-    // Use the leader's view of the members, since the leader decides.
-    let topology = match &leader {
-        Some(leader) => block_on(client.topology_of(leader)),
-        None => block_on(client.topology()),
-    };
-    let topology = topology.map_err(Failure::failed)?;
+    let topology = leader_topology(client, leader.as_ref())?;
     let members = Members { topology: &topology, ring: &ring, initial_members: &initial_members };
     let edits = edits(&members).map_err(Failure::failed)?;
     let gives_up = edits.iter().any(|edit| edit.given_up().is_some());

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use futures_lite::future::block_on;
 use indicatif::ProgressBar;
 use starling_client::Client;
 use starling_core::ring::edit::RingEdit;
 use starling_core::ring::entry::Name;
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, VersionedRing};
-use starling_core::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
+use starling_core::wire::client::{Code, Health, MemberView, Problem, RingAnswer, RingRequest, Topology};
 use starling_core::wire::ring::RingWait;
 
 use super::address::resolve;
@@ -32,6 +33,9 @@ const WAIT_SHOWN_AFTER: Duration = Duration::from_secs(3);
 /// How long the members may take to detect that the ring-change leader is down.
 const DETECTION_MAX: Duration = Duration::from_secs(20);
 
+/// How long a running member may take to answer the leader's first pings.
+const FIRST_ACK_MAX: Duration = Duration::from_secs(1);
+
 /// How long to keep trying without a reply from any ring-change leader.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -47,6 +51,24 @@ pub(super) fn ask_leader(client: &Client, leader: &mut Option<Name>) -> Result<R
             }
             Err(_) => std::thread::sleep(REPEAT_EVERY),
         }
+    }
+}
+
+/// Fetches the leader's view of the members, since the leader decides. Right after a start, members that are alive
+/// have not acked its pings yet. Waits for that, so that the command does not mistake them for lost.
+pub(super) fn leader_topology(client: &Client, leader: Option<&Name>) -> Result<Topology, Failure> {
+    let began = Instant::now();
+    loop {
+        let topology = match leader {
+            Some(leader) => block_on(client.topology_of(leader)),
+            None => block_on(client.topology()),
+        };
+        let topology = topology.map_err(Failure::failed)?;
+        let is_undecided = |member: &MemberView| member.health == Health::Alive && !member.reachable;
+        if !topology.members.iter().any(is_undecided) || began.elapsed() > FIRST_ACK_MAX {
+            return Ok(topology);
+        }
+        std::thread::sleep(FIRST_ACK_MAX / 20);
     }
 }
 
