@@ -58,7 +58,14 @@ impl Sites {
         };
         cluster.nodes = (0..nodes).map(start).collect();
         eventually("the nodes serve", || cluster.all(nodes, "serving", &true.into()));
-        Sites { admin: cluster.client(), cluster }
+        // Until a coordinator's pings reach a replica, it stores hints instead, and `r=one` can miss those writes.
+        let admin = cluster.client();
+        let reaches_all = |node| {
+            let members = block_on(admin.topology_of(&name(node))).map(|topology| topology.members);
+            members.is_ok_and(|members| members.iter().filter(|member| member.reachable).count() == nodes)
+        };
+        eventually("the nodes reach each other", || (0..nodes).all(reaches_all));
+        Sites { admin, cluster }
     }
 
     fn address(&self, node: usize) -> SocketAddr {
