@@ -1,24 +1,24 @@
 //! Restores a backup by writing its values as new writes, like any other client. If records were restored
 //! with their original versions, every write or delete made since the backup would supersede them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::mpsc::sync_channel;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_lite::future::block_on;
-use starling_client::{Client, Code, Problem, Put, Reading, WallTime};
+use starling_client::{Client, Code, Problem, Put, Reading};
 use starling_core::causality::Item;
 use starling_text as text;
 
 use super::comparison::{Comparison, Pair};
 use super::directory::{Chain, Directory};
-use super::file::{Header, Record};
+use super::file::Header;
 use super::new_keys::{self, Inserted};
 use crate::batches::{Batches, sized};
 use crate::leases::{HELD, is_saved_lease};
-use crate::{Error, Progress};
+use crate::{Error, Progress, siblings};
 
 /// How many keys are reported by name for each kind of problem.
 const NAMED_KEYS_MAX: u64 = 10;
@@ -135,7 +135,7 @@ impl RestoreOptions {
                     }
                 }
             });
-            self.restore_batches(client, receiver.into_iter(), all, progress)
+            self.restore_batches(client, &header, receiver.into_iter(), all, progress)
         })?;
         Ok(Restored { number, header, counts })
     }
@@ -144,6 +144,7 @@ impl RestoreOptions {
     fn restore_batches(
         &self,
         client: &Client,
+        header: &Header,
         input: impl Iterator<Item = Result<Vec<Pair>, Error>>,
         all: u64,
         progress: &dyn Progress,
@@ -162,7 +163,7 @@ impl RestoreOptions {
             done += added;
             progress.status(format!("{done} of {all} keys"));
             for ((pair, _), result) in
-                batches.results(&rest, |&(pair, inserted)| self.read_and_restore(client, pair, inserted))
+                batches.results(&rest, |&(pair, inserted)| self.read_and_restore(client, header, pair, inserted))
             {
                 let key = || text::shown(&pair.key, false);
                 let (verdict, note) = match result {
@@ -195,11 +196,12 @@ impl RestoreOptions {
     async fn read_and_restore(
         &self,
         client: &Client,
+        header: &Header,
         pair: &Pair,
         inserted: Inserted,
     ) -> (Result<Verdict, Problem>, usize) {
         let attempt = async |inserted| match sized(client.get(&pair.key).deadline(self.patience)).await {
-            (Ok(reading), size) => (self.restore_key(client, pair, inserted, &reading).await, size),
+            (Ok(reading), size) => (self.restore_key(client, header, pair, inserted, &reading).await, size),
             (Err(error), size) => (Err(error.problem().clone()), size),
         };
         match attempt(inserted).await {
@@ -213,81 +215,53 @@ impl RestoreOptions {
     async fn restore_key(
         &self,
         client: &Client,
+        header: &Header,
         pair: &Pair,
         inserted: Inserted,
         reading: &Reading,
     ) -> Result<Verdict, Problem> {
-        let saved = pair.saved.clone().map(without_expired);
-        let saved_values = saved.as_ref().map_or(&[][..], |saved| &saved.values);
-        // A backup may contain leases: 0.2.0 saved all of them, and later releases still save the leases of
-        // 0.2.0 clients, which have no lease marker.
-        if saved_values
-            .iter()
-            .any(|item| item.field.is_none() && is_saved_lease(&item.value, item.expires.is_some()))
-        {
+        let mut saved = pair.saved.clone().map_or_else(Vec::new, |record| record.values);
+        saved.retain(|item| item.expires.is_none_or(|at| at > client.node_time()));
+        // Only backups of format 1 contain leases.
+        let is_lease = |item: &Item| item.field.is_none() && is_saved_lease(&item.value, item.expires.is_some());
+        if header.format == 1 && saved.iter().any(is_lease) {
             return Ok(Verdict::Lease);
         }
-        let has_saved_value = !saved_values.is_empty();
-        let repetition = match (inserted, saved_values) {
-            (Inserted::Maybe(operation), [item]) => {
-                Some(client.put_with(reading.context(), item.value.clone()).repeating(operation))
-            }
-            _ => None,
-        };
-        let (verdict, writes) = match (self.plan(client, reading, saved), repetition) {
+        let (verdict, repetition) = match (self.verdict(pair, &saved, reading), inserted, &saved[..]) {
             // Even if the read has found the inserted value, a majority may not have it yet.
-            ((Verdict::Added | Verdict::Equal, _), Some(repetition)) => (Verdict::Added, vec![repetition]),
-            (plan, _) => plan,
+            (Verdict::Added | Verdict::Equal, Inserted::Maybe(operation), [item]) => {
+                (Verdict::Added, Some(client.put_with(reading.context(), item.value.clone()).repeating(operation)))
+            }
+            (verdict, ..) => (verdict, None),
         };
         // Leave a held lease alone. A lease that someone acquires after our read is safe too: acquiring it
         // makes the key a register (a CAS key), which rejects our write because its context is stale.
         if verdict != Verdict::Equal && reading.may_be_held_lease() {
-            return if has_saved_value {
-                Err(Problem::new(Code::BadRequest, HELD))
-            } else {
-                Ok(Verdict::Lease)
-            };
+            return if saved.is_empty() { Ok(Verdict::Lease) } else { Err(Problem::new(Code::BadRequest, HELD)) };
         }
-        for write in writes.into_iter().filter(|_| !self.dry_run) {
-            let decided =
-                write.deadline(self.patience).decide().await.map_err(|error| error.problem().clone())?;
-            if !decided.is_done() {
-                let message = "the key now uses conditional writes, and either the backup has several values \
-                               for it or another client is writing it; set it manually";
-                return Err(Problem::new(Code::BadRequest, message));
+        let patiently = |put: Put| put.deadline(self.patience);
+        match (verdict, repetition) {
+            _ if self.dry_run => {}
+            (_, Some(put)) => siblings::write(patiently(put)).await?,
+            (Verdict::Added | Verdict::Overwritten, _) => siblings::store(client, reading, &saved, patiently).await?,
+            (Verdict::Deleted, _) if !reading.is_absent() => {
+                siblings::write(patiently(client.delete_with(reading.context()))).await?;
             }
+            _ => {}
         }
         Ok(verdict)
     }
 
-    /// Plans the writes that restore a key's values. They share one context, so they do not replace each
-    /// other.
-    fn plan(&self, client: &Client, reading: &Reading, saved: Option<Record>) -> (Verdict, Vec<Put>) {
-        let present = Record::from(reading);
-        let Some(saved) = saved.as_ref().filter(|saved| !saved.values.is_empty()) else {
-            return match (reading.is_absent(), self.prune) {
-                (true, _) if saved.is_some() => (Verdict::Expired, Vec::new()),
-                (true, true) => (Verdict::Deleted, Vec::new()),
-                (false, true) => (Verdict::Deleted, vec![client.delete_with(reading.context())]),
-                (_, false) => (Verdict::Extra, Vec::new()),
-            };
-        };
-        // Compare as sets: the order of siblings depends on their coordinators' clocks.
-        if BTreeSet::from_iter(&present.values) == BTreeSet::from_iter(&saved.values) {
-            return (Verdict::Equal, Vec::new());
-        }
-        let put = |item: &Item| {
-            let put = client.put_with(reading.context(), item.value.clone());
-            if let Some(at) = item.expires { put.expires_at(moment(at)) } else { put }
-        };
-        let puts = match reading.is_map() || text::map::is_map(&saved.values) {
-            true => client.replace_with_items(reading.context(), &saved.values),
-            false => saved.values.iter().map(put).collect(),
-        };
-        match (reading.is_absent(), self.overwrite) {
-            (true, _) => (Verdict::Added, puts),
-            (false, true) => (Verdict::Overwritten, puts),
-            (false, false) => (Verdict::Differing, Vec::new()),
+    /// Decides what to do with a key. `saved` are its values in the backup that have not expired.
+    fn verdict(&self, pair: &Pair, saved: &[Item], reading: &Reading) -> Verdict {
+        match (saved.is_empty(), reading.is_absent()) {
+            (true, true) if pair.saved.is_some() => Verdict::Expired,
+            (true, _) if self.prune => Verdict::Deleted,
+            (true, _) => Verdict::Extra,
+            (false, true) => Verdict::Added,
+            (false, false) if siblings::is_stored(reading, saved) => Verdict::Equal,
+            (false, false) if self.overwrite => Verdict::Overwritten,
+            (false, false) => Verdict::Differing,
         }
     }
 }
@@ -299,13 +273,4 @@ fn is_about_key(problem: &Problem) -> bool {
         problem.code,
         BadKey | BadRequest | ContextTooLong | RecordTooLarge | TooManySiblings | ValueTooLarge
     )
-}
-
-fn moment(at: WallTime) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_millis(at.0)
-}
-
-fn without_expired(mut record: Record) -> Record {
-    record.values.retain(|item| item.expires.is_none_or(|at| moment(at) > SystemTime::now()));
-    record
 }

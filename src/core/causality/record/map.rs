@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Expiry, Parts, Put, Record, Refusal, Sibling, Size};
 use crate::causality::{Dot, OperationMark};
+use crate::config::Limits;
 use crate::id::Actor;
 use crate::time::{Timestamp, WallTime};
 
@@ -25,8 +26,8 @@ use crate::time::{Timestamp, WallTime};
 /// keep an actor in the context, which by default has room for 1,024.
 pub const MAP_FIELDS_MAX: usize = 512;
 
-/// The most entries in a map that is [loaded whole](MapTarget::Whole). A saved map may be the merge of seven
-/// replicas that were each filled to the limit.
+/// The most map entries, or siblings, of a key that is [loaded whole](MapTarget::Whole). A saved key may be the merge
+/// of seven replicas that were each filled to the limit.
 pub const LOADED_ENTRIES_MAX: usize = 8 * MAP_FIELDS_MAX;
 
 /// Marks the sibling with this dot as a map entry.
@@ -225,10 +226,15 @@ impl Record {
         let parts = Arc::make_mut(&mut self.parts);
         parts.add_items(put.loaded_dots().zip(items.iter().map(Some)));
         planted!(MapFieldsShareAMark => super::planted::mark_loaded_dots(parts, put));
+        if parts.fields.is_empty() && !items.is_empty() {
+            // Next to plain values, readers would take the load's own deletion for a concurrent delete.
+            parts.siblings.live.retain(|sibling| sibling.dot != put.dot);
+        }
         if self.parts.fields.len() > LOADED_ENTRIES_MAX {
             return Err(Refusal::TooManyFields(LOADED_ENTRIES_MAX as u32));
         }
-        Size::of(self).refusal(actors_before, &put.limits).map_or(Ok(()), Err)
+        let limits = Limits { siblings_max: put.limits.siblings_max.max(LOADED_ENTRIES_MAX), ..put.limits };
+        Size::of(self).refusal(actors_before, &limits).map_or(Ok(()), Err)
     }
 }
 

@@ -27,7 +27,8 @@ impl Size {
     /// Merges are exempt from the limits, so a record may already exceed them. A put that replaces all
     /// siblings with one value always passes the sibling and byte limits. Any other put must leave the record
     /// within them. No replica can therefore exceed the limits through its own puts, and the size of a merged
-    /// record is at most the limit multiplied by the number of replicas.
+    /// record is at most the limit multiplied by the number of replicas. A restore has a higher limit on siblings,
+    /// because it recreates merged records, but the same limit on bytes.
     ///
     /// A put cannot shorten a context, so an oversized context is accepted as long as the put does not
     /// lengthen it.

@@ -158,6 +158,23 @@ fn a_late_attempt_of_a_load_brings_no_field_back() {
 }
 
 #[test]
+fn a_load_recreates_more_siblings_than_puts_may_add() {
+    let load = |count: usize, dot| {
+        let item = |number: usize| Item { field: None, value: number.to_string().into(), expires: None };
+        on(MapTarget::Whole((0..count).map(item).collect()), attempt_of(77, delete(&[], dot)))
+    };
+    let loaded = after(&absent(), load(80, dot_a(1)));
+    let retried = loaded.merged(&after(&absent(), load(80, dot_b(1))));
+    for record in [loaded, retried] {
+        let values = record.distinct_values().into_iter().flat_map(|sibling| sibling.value);
+        assert!(values.eq((0..80).map(|number| number.to_string())));
+        assert_eq!(record.siblings().len(), 80, "there is no deletion");
+    }
+    let applied = Record::apply_put(&load(LOADED_ENTRIES_MAX + 1, dot_a(1)), None);
+    assert!(matches!(applied, Applied::Refused(Refusal::TooManySiblings(_))));
+}
+
+#[test]
 fn expired_fields_do_not_fill_a_map() {
     let put = |map: &Record, at: u64| {
         with(edit(map, dot_a(at), &at.to_string(), Some("")), |edit| edit.expires = Some(WallTime(at + 9)))
