@@ -1,8 +1,9 @@
 //! Exports keys in key order.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,32 +16,30 @@ use starling_text::{self as text, Text, to_line};
 
 use crate::batches::{Batches, sized};
 use crate::leases::is_marked;
-use crate::{Error, Progress};
+use crate::{Error, NAMED_KEYS_MAX, Progress, files};
 
-/// The record format that `import` reads.
+/// A line of the export. For `import`, it has exactly one of `value`, `values` and `fields`.
 #[derive(Serialize)]
 struct RecordJson {
     key: Text,
-    value: Text,
     #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at_ms: Option<u64>,
-}
-
-#[derive(Serialize)]
-struct SiblingsJson {
-    key: Text,
-    values: Vec<Text>,
+    value: Option<Text>,
+    /// Oldest first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    values: Option<Vec<Text>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at_ms: Option<u64>,
+    expires_at_ms: Option<ExpiryJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fields: Option<Vec<FieldJson>>,
 }
 
 #[derive(Serialize)]
-struct MapJson {
-    key: Text,
-    fields: Vec<FieldJson>,
+#[serde(untagged)]
+enum ExpiryJson {
+    One(Option<u64>),
+    PerValue(Vec<Option<u64>>),
 }
 
 /// The only field of a line that is needed to resume an export.
@@ -52,10 +51,18 @@ struct KeyJson {
 /// The chunk size for reading the file backwards to find its last line.
 const TAIL_BYTES: u64 = 1 << 20;
 
+/// Opens or creates the partial file, which only its owner may read.
+fn open(partial: &Path, truncate: bool) -> io::Result<File> {
+    let file = File::options().read(true).write(true).create(true).truncate(truncate).mode(0o600).open(partial)?;
+    // An existing file may have a wider mode. Some file systems have no modes, and refuse the change.
+    let _ = file.set_permissions(Permissions::from_mode(0o600));
+    Ok(file)
+}
+
 /// Reopens the partial file of a failed export and truncates it after its last complete line. Also returns
 /// the key on that line.
 fn reopen(partial: &Path) -> io::Result<(File, Option<Bytes>)> {
-    let mut file = File::options().read(true).write(true).create(true).truncate(false).open(partial)?;
+    let mut file = open(partial, false)?;
     let (mut begin, mut tail) = (file.metadata()?.len(), Vec::new());
     loop {
         let end = memrchr(b'\n', &tail);
@@ -83,11 +90,12 @@ fn reopen(partial: &Path) -> io::Result<(File, Option<Bytes>)> {
 /// How each key is written.
 #[derive(Clone, Copy)]
 pub enum Format<'a> {
-    /// A line of JSON with the newest value.
-    Newest,
-    /// A line of JSON with all values and their context.
-    Siblings,
-    /// Whatever the function returns. `None` skips the key. Such an export cannot be resumed from its file.
+    /// A line of JSON that `import` reads.
+    Json,
+    /// A line of JSON that always lists the values, and has their context.
+    JsonWithContext,
+    /// Whatever the function returns for the newest value. `None` skips the key. Such an export cannot be resumed
+    /// from its file.
     Custom(&'a dyn Fn(&Reading) -> Option<Bytes>),
 }
 
@@ -100,6 +108,8 @@ pub struct Exporter<'a> {
     /// Export only keys for which this returns true.
     pub filter: &'a dyn Fn(&Bytes) -> bool,
     pub format: Format<'a>,
+    /// Whether to leave out all but the newest of a key's siblings.
+    pub newest: bool,
     /// How long to keep retrying when keys cannot be read.
     pub patience: Duration,
     pub progress: &'a dyn Progress,
@@ -137,16 +147,13 @@ impl Exporter<'_> {
     /// Exports to `PATH.partial`, and renames that file to `PATH` when it is complete. With `resume`,
     /// continues an existing partial file.
     pub fn to_file(&self, path: &Path, resume: bool) -> Result<Summary, Error> {
-        let after = self.after.clone();
-        let mut name = path.as_os_str().to_owned();
-        name.push(".partial");
-        let partial = PathBuf::from(name);
+        let (after, partial) = (self.after.clone(), files::partial(path));
         let failed = |what, error| Error::Failed(format!("cannot {what} {}: {error}", partial.display()));
         let (file, after) = if resume {
             let (file, last) = reopen(&partial).map_err(|error| failed("resume", error))?;
             (file, last.or(after))
         } else {
-            (File::create(&partial).map_err(|error| failed("create", error))?, after)
+            (open(&partial, true).map_err(|error| failed("create", error))?, after)
         };
         let mut file = BufWriter::new(file);
         let advice = |_: Option<&Bytes>| match self.format {
@@ -156,7 +163,7 @@ impl Exporter<'_> {
         let summary = self.export(&mut file, after, advice)?;
         let file = file.into_inner().map_err(|error| failed("write", error.into_error()))?;
         file.sync_all().map_err(|error| failed("write", error))?;
-        std::fs::rename(&partial, path).map_err(|error| failed("rename", error))?;
+        files::complete(path).map_err(|error| failed("rename", error))?;
         Ok(summary)
     }
 
@@ -194,16 +201,18 @@ impl Exporter<'_> {
                     leases += u64::from(!reading.is_absent());
                     continue;
                 }
-                let Some(record) = self.record(&reading) else {
-                    self.progress.note(&format!(
-                        "skipped {}: this format cannot represent it",
-                        text::shown(key, false)
-                    ));
-                    skipped += 1;
-                    continue;
+                let record = match self.record(&reading) {
+                    Ok(record) => record,
+                    Err(why) => {
+                        skipped += 1;
+                        if skipped <= NAMED_KEYS_MAX {
+                            self.progress.note(&format!("skipped {}: {why}", text::shown(key, false)));
+                        }
+                        continue;
+                    }
                 };
                 keys += 1;
-                conflicts += u64::from(reading.values().len() > 1 && !reading.is_map());
+                conflicts += u64::from(has_siblings(&reading));
                 out.write_all(&record).map_err(unwritten)?;
             }
             self.progress.status(format!("{keys} keys"));
@@ -224,31 +233,42 @@ impl Exporter<'_> {
         Ok(page)
     }
 
-    fn record(&self, reading: &Reading) -> Option<Bytes> {
+    /// Encodes a key, or says why the format cannot hold it.
+    fn record(&self, reading: &Reading) -> Result<Bytes, &'static str> {
         match self.format {
-            Format::Custom(encode) => encode(reading),
-            Format::Newest | Format::Siblings => Some((self.line(reading) + "\n").into()),
+            Format::Custom(_) if has_siblings(reading) && !self.newest => {
+                Err("this format cannot hold its concurrent values; merge them, or add --newest to export only the newest")
+            }
+            Format::Custom(encode) => encode(reading).ok_or("this format cannot represent it"),
+            Format::Json | Format::JsonWithContext => Ok((self.line(reading) + "\n").into()),
         }
     }
 
     fn line(&self, reading: &Reading) -> String {
-        let text = |bytes: &Bytes| Text::of(bytes, false);
-        let key = text(reading.key());
-        let expires_at_ms = reading.expires().and_then(text::unix_millis);
-        let fields = FieldJson::list(&reading.items(), false);
-        if let Format::Siblings = self.format {
-            // In a map, each field has its own expiry time.
-            let expires_at_ms = expires_at_ms.filter(|_| fields.is_none());
-            let values = reading.values().iter().map(text).collect();
-            let context = reading.context().token().map(text::context_text);
-            return to_line(&SiblingsJson { key, values, context, expires_at_ms, fields });
-        }
-        if let Some(fields) = fields {
-            return to_line(&MapJson { key, fields });
-        }
-        let value = reading.values().last().map_or_else(|| Text::Plain(String::new()), text);
-        to_line(&RecordJson { key, value, expires_at_ms })
+        let (items, text) = (reading.items(), |bytes: &Bytes| Text::of(bytes, false));
+        let fields = FieldJson::list(&items, false);
+        let items = if self.newest { &items[items.len() - 1..] } else { &items };
+        let with_context = matches!(self.format, Format::JsonWithContext);
+        let is_list = with_context || items.len() > 1 && fields.is_none();
+        // In a map, each field has its own expiry time.
+        let expires = fields.is_none() && items.iter().any(|item| item.expires.is_some());
+        let expiry = || match Vec::from_iter(items.iter().map(|item| item.expires.map(|at| at.0))) {
+            times if times.len() == 1 => ExpiryJson::One(times[0]),
+            times => ExpiryJson::PerValue(times),
+        };
+        to_line(&RecordJson {
+            key: text(reading.key()),
+            value: (!is_list && fields.is_none()).then(|| text(&items[0].value)),
+            values: is_list.then(|| reading.values().iter().map(text).collect()),
+            context: reading.context().token().filter(|_| with_context).map(text::context_text),
+            expires_at_ms: expires.then(expiry),
+            fields,
+        })
     }
+}
+
+fn has_siblings(reading: &Reading) -> bool {
+    reading.values().len() > 1 && !reading.is_map()
 }
 
 #[cfg(test)]

@@ -14,6 +14,9 @@ mod siblings;
 
 use std::fmt::Display;
 
+/// How many keys are reported by name for each kind of problem.
+const NAMED_KEYS_MAX: u64 = 10;
+
 /// Why a job could not start or finish. The message is for the user.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

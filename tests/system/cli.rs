@@ -125,7 +125,7 @@ fn keys_are_listed_in_order_and_exported_for_an_import() {
     let exported = run(&["export", &file], "").ok();
     assert!(exported.err.contains("5 keys exported; 1 of them have concurrent values"), "{exported:?}");
     let text = std::fs::read_to_string(&file).unwrap();
-    assert!(text.contains(r#"{"key":"user:2","value":"b2"}"#), "{text}");
+    assert!(text.contains(r#"{"key":"user:2","values":["b","b2"]}"#), "{text}");
     assert!(text.contains(r#"{"key":{"base64":"/w=="},"value":{"base64":"//8="}}"#), "{text}");
     let (first, rest) = text.split_once('\n').unwrap();
     place.write("all.jsonl.partial", format!("{first}\n{}", &rest[..9]).as_bytes());

@@ -18,10 +18,7 @@ use super::file::Header;
 use super::new_keys::{self, Inserted};
 use crate::batches::{Batches, sized};
 use crate::leases::{HELD, is_saved_lease};
-use crate::{Error, Progress, siblings};
-
-/// How many keys are reported by name for each kind of problem.
-const NAMED_KEYS_MAX: u64 = 10;
+use crate::{Error, NAMED_KEYS_MAX, Progress, siblings};
 
 /// The backup is read in batches of this many keys, which is enough for several rounds of bulk inserts.
 const BATCH_KEYS_MAX: usize = 8_192;

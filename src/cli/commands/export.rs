@@ -25,13 +25,15 @@ reads this format. Binary data is written as {\"base64\":\"...\"}, and values th
 \"expires_at_ms\", in milliseconds since 1970. A map has \"fields\" instead of \"value\". Leases are \
 skipped.
 
-If a key has concurrent values (siblings), only the newest is written, and the summary counts such keys. \
---siblings writes \"values\" and \"context\" instead of \"value\"; `import` cannot read that format.
+A key with concurrent values (siblings) has \"values\" instead of \"value\", oldest first. If any of them expires, \
+\"expires_at_ms\" is a list too, with null for those that do not. --siblings writes \"values\" and \"context\" for \
+every key; `import` cannot read that format.
 
 --format resp writes commands for `redis-cli --pipe`, which recreate the keys with their types, databases \
-and expiry times. --prefix is then the gateway's prefix, and is removed from the keys.
+and expiry times. --prefix is then the gateway's prefix, and is removed from the keys. Redis cannot hold maps or \
+siblings, so such keys are left out and the exit code is 1. --newest exports the newest sibling instead.
 
-Output goes to FILE.partial, which is renamed to FILE when it is complete. If an export fails, repeat the \
+Output goes to FILE.partial, which is renamed to FILE when it is complete. Only you can read it. If an export fails, repeat the \
 command with --resume to continue where it stopped (JSON only).
 
 Examples:
@@ -59,9 +61,12 @@ pub(crate) struct ExportArgs {
     /// Continue a failed export
     #[arg(long)]
     resume: bool,
-    /// Write all concurrent values of each key, with their causal context
+    /// List the values of every key, with their causal context
     #[arg(long)]
     siblings: bool,
+    /// Of a key's concurrent values, export only the newest
+    #[arg(long, conflicts_with = "siblings")]
+    newest: bool,
     /// How long to keep retrying when keys cannot be read
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
     patience: Duration,
@@ -100,7 +105,8 @@ impl ExportArgs {
             prefix: &self.prefix,
             after: self.after.map(Into::into),
             filter: &|key| !requested.excludes(key),
-            format: if self.siblings { export::Format::Siblings } else { export::Format::Newest },
+            format: if self.siblings { export::Format::JsonWithContext } else { export::Format::Json },
+newest: self.newest,
             patience: self.patience,
             progress: &progress,
         };
@@ -122,17 +128,14 @@ impl ExportArgs {
             true => exporter.to_stream(&mut BufWriter::new(stdout().lock())),
         }?;
         drop(progress);
-        let note = match (conflicts, self.siblings) {
+        let note = match (conflicts, self.newest) {
             (0, _) => String::new(),
-            (count, true) => format!("; {count} of them have concurrent values"),
-            (count, false) => format!(
-                "; {count} of them have concurrent values, and only the newest was exported (--siblings \
-                 exports all)"
-            ),
+            (count, false) => format!("; {count} of them have concurrent values"),
+            (count, true) => format!("; {count} of them have concurrent values, and only the newest was exported"),
         };
         let leases = if leases > 0 { format!("; {leases} leases skipped") } else { String::new() };
         eprintln!("{keys} keys exported{note}{leases}");
-        if skipped > 0 { Err(Failure::Failed(format!("{skipped} keys were skipped"))) } else { Ok(()) }
+        if skipped > 0 { Err(Failure::Failed(format!("the export is incomplete: {skipped} keys were skipped"))) } else { Ok(()) }
     }
 }
 
