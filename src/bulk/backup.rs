@@ -8,6 +8,7 @@ mod restore;
 mod retention;
 
 use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -50,6 +51,21 @@ pub struct BackupOptions {
     pub patience: Duration,
 }
 
+/// Why a backup file was not completed.
+#[derive(Debug, thiserror::Error)]
+enum NotWritten {
+    #[error("no backup was made: cannot write {}: {}", .0.display(), .1)]
+    Disk(PathBuf, io::Error),
+    #[error(transparent)]
+    Other(#[from] Error),
+}
+
+impl NotWritten {
+    fn is_disk_full(&self) -> bool {
+        matches!(self, NotWritten::Disk(_, error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+    }
+}
+
 impl BackupOptions {
     /// Takes a backup.
     pub fn run(&self, client: &Client, progress: &dyn Progress) -> Result<Backup, Error> {
@@ -59,28 +75,63 @@ impl BackupOptions {
             .ok_or_else(|| Error::failed("the cluster has not been bootstrapped"))?
             .to_string();
         let _lock = self.lock()?;
-        let directory = Directory::open(&self.dir)?;
-        let base = self.base(&directory, &cluster, progress)?;
         let header = Header {
             format: FORMAT,
             id: format!("{:016x}", getrandom::u64().map_err(Error::failed)?),
-            base: base.as_ref().map(|base| base.header.id.clone()),
+            base: None,
             cluster,
             prefix: self.prefix.clone(),
             started_ms: topology.time.0,
         };
-        let number = directory.newest().unwrap_or(0) + 1;
-        let path = directory.path_of(number, base.is_none());
-        let copied = self.copy(client, base, &header, &path, progress);
-        for is_full in [true, false] {
-            // Remove partial files left by this run, if it failed, or by an earlier run that was killed.
-            let _ = fs::remove_file(files::partial(&directory.path_of(number, is_full)));
+        let mut taken = self.take(client, header.clone(), progress);
+        // Without the new backup, this still leaves `keep` intact ones.
+        if taken.as_ref().is_err_and(NotWritten::is_disk_full)
+            && let Some(keep) = self.keep
+            && let Ok(intact) = retention::intact(&self.dir, &header, progress)
+            && retention::delete_old(&self.dir, &intact, keep, progress)?
+        {
+            taken = self.take(client, header.clone(), progress);
         }
-        let backup = Backup { number, path, header, summary: copied? };
+        let backup = taken.map_err(|error| match error.is_disk_full() {
+            true => Error::Failed(format!("{error}. Free some space, or keep fewer backups with --keep")),
+            false => Error::failed(error),
+        })?;
         if let Some(keep) = self.keep {
-            retention::delete_old(&self.dir, &backup, keep, progress)?;
+            let intact = retention::intact(&self.dir, &header, progress)?;
+            if intact.last().is_none_or(|last| last.header.id != header.id) {
+                return Err(Error::Failed(format!(
+                    "{} was written but cannot be read back, so it replaces no backup; check the disk",
+                    backup.path.display()
+                )));
+            }
+            retention::delete_old(&self.dir, &intact, keep, progress)
+                .map_err(|error| Error::Failed(format!("backup {} was made, but {error}", backup.number)))?;
         }
         Ok(backup)
+    }
+
+    /// Writes the next backup file.
+    fn take(
+        &self,
+        client: &Client,
+        mut header: Header,
+        progress: &dyn Progress,
+    ) -> Result<Backup, NotWritten> {
+        let directory = Directory::open(&self.dir)?;
+        let base = self.base(&directory, &header.cluster, progress)?;
+        header.base = base.as_ref().map(|base| base.header.id.clone());
+        let number = directory.newest().unwrap_or(0) + 1;
+        let path = directory.path_of(number, base.is_none());
+        let remove_partial_files = || {
+            for is_full in [true, false] {
+                let _ = fs::remove_file(files::partial(&directory.path_of(number, is_full)));
+            }
+        };
+        // A run that was killed may have left one, and this run leaves one if it fails.
+        remove_partial_files();
+        let summary =
+            self.copy(client, base, &header, &path, progress).inspect_err(|_| remove_partial_files())?;
+        Ok(Backup { number, path, header, summary })
     }
 
     fn lock(&self) -> Result<File, Error> {
@@ -115,8 +166,7 @@ impl BackupOptions {
             directory.chain(newest).map(Some)
         });
         verified.or_else(|error| {
-            let error = error.to_string();
-            let why = error.trim_end_matches(REMEDY).trim_end_matches(['.', ' ']);
+            let why = cause(&error);
             progress.note(&format!("warning: {why}; taking a full backup instead of an incremental one"));
             Ok(None)
         })
@@ -148,8 +198,8 @@ impl BackupOptions {
         header: &Header,
         path: &Path,
         progress: &dyn Progress,
-    ) -> Result<Summary, Error> {
-        let failed = |error| Error::Failed(format!("cannot write {}: {error}", path.display()));
+    ) -> Result<Summary, NotWritten> {
+        let failed = |error| NotWritten::Disk(path.to_owned(), error);
         let mut writer = Writer::create(path, header).map_err(failed)?;
         let mut comparison = Comparison::new(client, &self.prefix, self.patience, base);
         let (mut batches, mut keys) = (Batches::new(client), 0);
@@ -172,6 +222,11 @@ impl BackupOptions {
         }
         writer.finish(keys).map_err(failed)
     }
+}
+
+/// The message of an error about a backup file, without its advice.
+fn cause(error: &Error) -> String {
+    error.to_string().trim_end_matches(REMEDY).trim_end_matches(['.', ' ']).to_owned()
 }
 
 /// Verifies the backups in a directory, oldest first, and passes each result to `checked`.

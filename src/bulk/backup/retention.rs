@@ -6,40 +6,43 @@ use std::path::Path;
 
 use super::directory::Directory;
 use super::file::{Header, Reader};
-use super::{Backup, check};
+use super::{Backup, cause, check};
 use crate::{Error, Progress};
 
-/// Verifies the backups, and deletes the chains that are older than the newest `keep` intact ones. Backups of
-/// another cluster or prefix neither count nor are deleted.
+/// The intact backups of the same cluster and prefix as `new`, oldest first.
+pub(super) fn intact(dir: &Path, new: &Header, progress: &dyn Progress) -> Result<Vec<Backup>, Error> {
+    let mut intact = Vec::new();
+    check(dir, progress, |checked| intact.extend(checked.ok()))?;
+    intact.retain(|backup| backup.header.is_of(&new.cluster, &new.prefix));
+    Ok(intact)
+}
+
+/// Deletes the chains that are older than the newest `keep` of the [`intact`] backups, and returns whether there
+/// were any. A file is deleted only if its header shows that it is of the same cluster and prefix.
 pub(super) fn delete_old(
     dir: &Path,
-    new: &Backup,
+    intact: &[Backup],
     keep: NonZeroUsize,
     progress: &dyn Progress,
-) -> Result<(), Error> {
-    let is_related = |header: &Header| header.is_of(&new.header.cluster, &new.header.prefix);
-    let mut intact = Vec::new();
-    check(dir, progress, |checked| intact.extend(checked.ok().filter(|backup| is_related(&backup.header))))?;
-    if intact.last().is_none_or(|last| last.header.id != new.header.id) {
-        return Err(Error::Failed(format!(
-            "{} was written but cannot be read back, so no backup was deleted; check the disk",
-            new.path.display()
-        )));
-    }
+) -> Result<bool, Error> {
     let first_kept = intact.iter().rev().skip(keep.get() - 1).find(|backup| backup.header.base.is_none());
-    let Some(first_kept) = first_kept else { return Ok(()) };
+    let Some(Backup { number: first_kept, header: kept, .. }) = first_kept else { return Ok(false) };
+    let mut has_deleted = false;
     // Newest first, so that an interruption leaves no backup without its base.
-    for (number, path) in Directory::open(dir)?.files.range(..first_kept.number).rev() {
-        if !Reader::open(path).is_ok_and(|(header, _)| !is_related(&header)) {
-            fs::remove_file(path).map_err(|error| {
-                Error::Failed(format!(
-                    "backup {} was made, but cannot delete {}: {error}",
-                    new.number,
-                    path.display()
-                ))
-            })?;
-            progress.note(&format!("deleted backup {number}"));
+    for (number, path) in Directory::open(dir)?.files.range(..first_kept).rev() {
+        match Reader::open(path) {
+            Ok((header, _)) if header.is_of(&kept.cluster, &kept.prefix) => {
+                fs::remove_file(path)
+                    .map_err(|error| Error::Failed(format!("cannot delete {}: {error}", path.display())))?;
+                progress.note(&format!("deleted backup {number}"));
+                has_deleted = true;
+            }
+            Ok(_) => {}
+            Err(error) => progress.note(&format!(
+                "warning: {}; keeping it, because it may be of another cluster or prefix",
+                cause(&error)
+            )),
         }
     }
-    Ok(())
+    Ok(has_deleted)
 }

@@ -35,7 +35,9 @@ incremental backup still reads every key, but stores only the changes. A backup 
 does not affect earlier ones. If an earlier file is missing or corrupt, the new backup is full.
 
 --keep verifies all backups after taking the new one, and then deletes whole chains: a full backup with its \
-incremental ones. So up to 29 more than N remain.
+incremental ones. So up to 29 more than N remain. If the disk is too full for the new backup, it first deletes the \
+chains that the newest N do not need. Backups of other clusters or prefixes, and files that it cannot open, are never \
+deleted.
 
 Examples:
   starling backup ./backups --lab ./lab
