@@ -53,7 +53,8 @@ const TAIL_BYTES: u64 = 1 << 20;
 
 /// Opens or creates the partial file, which only its owner may read.
 fn open(partial: &Path, truncate: bool) -> io::Result<File> {
-    let file = File::options().read(true).write(true).create(true).truncate(truncate).mode(0o600).open(partial)?;
+    let file =
+        File::options().read(true).write(true).create(true).truncate(truncate).mode(0o600).open(partial)?;
     // An existing file may have a wider mode. Some file systems have no modes, and refuse the change.
     let _ = file.set_permissions(Permissions::from_mode(0o600));
     Ok(file)
@@ -236,9 +237,9 @@ impl Exporter<'_> {
     /// Encodes a key, or says why the format cannot hold it.
     fn record(&self, reading: &Reading) -> Result<Bytes, &'static str> {
         match self.format {
-            Format::Custom(_) if has_siblings(reading) && !self.newest => {
-                Err("this format cannot hold its concurrent values; merge them, or add --newest to export only the newest")
-            }
+            Format::Custom(_) if has_siblings(reading) && !self.newest => Err(
+                "this format cannot hold its concurrent values; merge them, or add --newest to export only the newest",
+            ),
             Format::Custom(encode) => encode(reading).ok_or("this format cannot represent it"),
             Format::Json | Format::JsonWithContext => Ok((self.line(reading) + "\n").into()),
         }

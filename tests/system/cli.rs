@@ -122,14 +122,14 @@ fn keys_are_listed_in_order_and_exported_for_an_import() {
     run(&["list", "--limit", "0"], "").failed(2, "--limit");
 
     let file = place.text("all.jsonl");
-    let exported = run(&["export", &file], "").ok();
+    let exported = run(&["export", &file, "--newest"], "").ok();
     assert!(exported.err.contains("5 keys exported; 1 of them have concurrent values"), "{exported:?}");
     let text = std::fs::read_to_string(&file).unwrap();
-    assert!(text.contains(r#"{"key":"user:2","values":["b","b2"]}"#), "{text}");
+    assert!(text.contains(r#"{"key":"user:2","value":"b2"}"#), "{text}");
     assert!(text.contains(r#"{"key":{"base64":"/w=="},"value":{"base64":"//8="}}"#), "{text}");
     let (first, rest) = text.split_once('\n').unwrap();
     place.write("all.jsonl.partial", format!("{first}\n{}", &rest[..9]).as_bytes());
-    run(&["export", &file, "--resume"], "").ok();
+    run(&["export", &file, "--resume", "--newest"], "").ok();
     assert_eq!(
         std::fs::read_to_string(&file).unwrap(),
         text,

@@ -159,8 +159,8 @@ impl RestoreOptions {
             *counts.entry(Verdict::Added).or_default() += added;
             done += added;
             progress.status(format!("{done} of {all} keys"));
-            for ((pair, _), result) in
-                batches.results(&rest, |&(pair, inserted)| self.read_and_restore(client, header, pair, inserted))
+            for ((pair, _), result) in batches
+                .results(&rest, |&(pair, inserted)| self.read_and_restore(client, header, pair, inserted))
             {
                 let key = || text::shown(&pair.key, false);
                 let (verdict, note) = match result {
@@ -220,27 +220,35 @@ impl RestoreOptions {
         let mut saved = pair.saved.clone().map_or_else(Vec::new, |record| record.values);
         saved.retain(|item| item.expires.is_none_or(|at| at > client.node_time()));
         // Only backups of format 1 contain leases.
-        let is_lease = |item: &Item| item.field.is_none() && is_saved_lease(&item.value, item.expires.is_some());
+        let is_lease =
+            |item: &Item| item.field.is_none() && is_saved_lease(&item.value, item.expires.is_some());
         if header.format == 1 && saved.iter().any(is_lease) {
             return Ok(Verdict::Lease);
         }
         let (verdict, repetition) = match (self.verdict(pair, &saved, reading), inserted, &saved[..]) {
             // Even if the read has found the inserted value, a majority may not have it yet.
-            (Verdict::Added | Verdict::Equal, Inserted::Maybe(operation), [item]) => {
-                (Verdict::Added, Some(client.put_with(reading.context(), item.value.clone()).repeating(operation)))
-            }
+            (Verdict::Added | Verdict::Equal, Inserted::Maybe(operation), [item]) => (
+                Verdict::Added,
+                Some(client.put_with(reading.context(), item.value.clone()).repeating(operation)),
+            ),
             (verdict, ..) => (verdict, None),
         };
         // Leave a held lease alone. A lease that someone acquires after our read is safe too: acquiring it
         // makes the key a register (a CAS key), which rejects our write because its context is stale.
         if verdict != Verdict::Equal && reading.may_be_held_lease() {
-            return if saved.is_empty() { Ok(Verdict::Lease) } else { Err(Problem::new(Code::BadRequest, HELD)) };
+            return if saved.is_empty() {
+                Ok(Verdict::Lease)
+            } else {
+                Err(Problem::new(Code::BadRequest, HELD))
+            };
         }
         let patiently = |put: Put| put.deadline(self.patience);
         match (verdict, repetition) {
             _ if self.dry_run => {}
             (_, Some(put)) => siblings::write(patiently(put)).await?,
-            (Verdict::Added | Verdict::Overwritten, _) => siblings::store(client, reading, &saved, patiently).await?,
+            (Verdict::Added | Verdict::Overwritten, _) => {
+                siblings::store(client, reading, &saved, patiently).await?
+            }
             (Verdict::Deleted, _) if !reading.is_absent() => {
                 siblings::write(patiently(client.delete_with(reading.context()))).await?;
             }

@@ -106,7 +106,7 @@ impl ExportArgs {
             after: self.after.map(Into::into),
             filter: &|key| !requested.excludes(key),
             format: if self.siblings { export::Format::JsonWithContext } else { export::Format::Json },
-newest: self.newest,
+            newest: self.newest,
             patience: self.patience,
             progress: &progress,
         };
@@ -131,11 +131,17 @@ newest: self.newest,
         let note = match (conflicts, self.newest) {
             (0, _) => String::new(),
             (count, false) => format!("; {count} of them have concurrent values"),
-            (count, true) => format!("; {count} of them have concurrent values, and only the newest was exported"),
+            (count, true) => {
+                format!("; {count} of them have concurrent values, and only the newest was exported")
+            }
         };
         let leases = if leases > 0 { format!("; {leases} leases skipped") } else { String::new() };
         eprintln!("{keys} keys exported{note}{leases}");
-        if skipped > 0 { Err(Failure::Failed(format!("the export is incomplete: {skipped} keys were skipped"))) } else { Ok(()) }
+        if skipped > 0 {
+            Err(Failure::Failed(format!("the export is incomplete: {skipped} keys were skipped")))
+        } else {
+            Ok(())
+        }
     }
 }
 

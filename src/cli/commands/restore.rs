@@ -21,8 +21,8 @@ The backup is verified before anything is written. By default, only keys that ar
 are restored. Keys whose values differ from the backup are left alone, and the exit code is then 1. No \
 option creates, changes or releases a lease.
 
-To finish an interrupted restore, run the same command again. If a key got only some of its concurrent \
-values the first time, add --overwrite.
+To finish an interrupted restore, run the same command again. A key with over 1 MiB of concurrent values \
+takes several writes; if it then differs from the backup, add --overwrite.
 
 Examples:
   starling restore ./backups --lab ./lab

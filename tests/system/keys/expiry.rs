@@ -52,7 +52,7 @@ fn an_exported_value_expires_at_the_same_moment_after_its_import() {
     run(&cluster, &["put", "mixed", "stays"]).ok();
     run(&cluster, &["put", "mixed", "goes", "--ttl", "1h"]).ok();
     let file = cluster.place.text("all.jsonl");
-    run(&cluster, &["export", &file]).ok();
+    run(&cluster, &["export", &file, "--newest"]).ok();
     let exported = std::fs::read_to_string(&file).unwrap();
     let mixed = exported.lines().find(|line| line.contains("mixed")).unwrap();
     assert!(mixed.contains(r#""value":"goes","expires_at_ms""#), "{mixed}");

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use serde_json::json;
 use starling::client::{Acquired, Bytes, Client, Condition, Reading};
 
 use super::Writer;
 use crate::deployment::Cluster;
 use crate::lab::{TestLab, poll};
-use crate::program::{PATIENCE, Place, Process, eventually, signal, wait};
+use crate::program::{PATIENCE, Place, Process, eventually, is_installed, signal, wait};
 
 /// Every key with its values and their expiry.
 fn contents(client: &Client) -> BTreeMap<Bytes, (Vec<Bytes>, Option<SystemTime>)> {
@@ -175,14 +178,40 @@ fn keep_deletes_only_whole_chains_that_enough_intact_backups_replace() {
         numbers_after(options);
     }
     assert_eq!(numbers_after("--full --keep 2"), [1, 2, 3, 4]);
-    cluster.write("b/000004-full.jsonl.gz", "corrupt");
+    let fourth = cluster.place.path("b/000004-full.jsonl.gz");
+    fs::write(&fourth, fs::read(&fourth).unwrap().split_last().unwrap().1).unwrap();
     assert_eq!(numbers_after("--keep 2"), [1, 2, 3, 4, 5]);
     assert_eq!(numbers_after("--keep 2"), [1, 5, 6]);
     assert_eq!(numbers_after("--keep 1"), [1, 5, 6, 7]);
     cluster.local("backup @b --check");
+    // Nothing shows whose backup an unreadable file is.
+    cluster.write("b/000001-full.jsonl.gz", "corrupt");
+    cluster.run("backup @b --full --keep 1").failed(0, "keeping it");
+    assert_eq!(numbers_after("--full --keep 1"), [1, 9]);
     for wrong in ["0", "30d"] {
         cluster.run(&format!("backup @b --keep {wrong}")).failed(2, "a number of backups");
     }
+}
+
+#[test]
+fn keep_makes_room_on_a_full_disk_but_spares_the_newest_backups() {
+    let unshare = ["--map-root-user", "--mount", "sh", "-c"];
+    if !is_installed(&[&["unshare"], &unshare[..], &["true"]].concat(), "allow user namespaces") {
+        return;
+    }
+    let place = Place::new();
+    let (_node, address) = place.lone_node();
+    // The value does not compress, so a disk of 400 KiB holds three backups.
+    let mut noise = vec![0; 110 << 10];
+    blake3::Hasher::new().finalize_xof().fill(&mut noise);
+    place.run(&["put", "k", "--file", &place.write("noise", &noise), "--connect", &address]).ok();
+    let script = r#"mkdir "$1" && mount -t tmpfs -o size=400k none "$1" && for keep in 9 9 9 3 2; do
+        "$0" backup "$1" --full --keep $keep --connect "$2" >&2; echo $? $(ls "$1" | cut -c 6); done"#;
+    let (program, disk) = (env!("CARGO_BIN_EXE_starling"), place.text("disk"));
+    let arguments = [&unshare[..], &[script, program, &disk, &address]].concat();
+    let ran = Place::run_command(place.command_of(Path::new("unshare"), &arguments), "");
+    assert_eq!(ran.out, "0 1\n0 1 2\n0 1 2 3\n1 1 2 3\n0 3 4\n", "{}", ran.err);
+    assert!(ran.err.contains("keep fewer backups with --keep"), "{}", ran.err);
 }
 
 #[test]
@@ -241,6 +270,51 @@ fn concurrent_values_keep_their_expiries_and_do_not_undo_a_merge() {
 }
 
 #[test]
+fn more_siblings_than_puts_may_add_are_restored_in_order() {
+    let (source, target) = (Cluster::start(1, ""), Cluster::start(1, "limits.siblings_max = 2"));
+    let large = (0..3).map(|number| ("large", vec![number; 700 << 10]));
+    for (key, value) in b"edcba".iter().map(|letter| ("k", vec![*letter])).chain(large) {
+        wait(source.client().put_blind(key, value).deadline(PATIENCE)).unwrap();
+    }
+    source.run("backup @b").ok();
+    target.run("put k other").ok();
+    target.run(&format!("restore {} --overwrite", source.place.text("b"))).ok();
+    for key in ["k", "large"] {
+        let [saved, restored] = [&source, &target].map(|cluster| wait(cluster.client().get(key)).unwrap());
+        assert!(restored.values() == saved.values() && restored.latest() == saved.latest(), "{key}");
+        assert_eq!(restored.siblings().len(), saved.siblings().len());
+        assert_eq!(restored.is_deleted(), saved.is_deleted());
+    }
+    target.run("set k merged").ok();
+    assert_eq!(target.run("get k").ok().out, "merged\n");
+}
+
+#[test]
+fn export_is_private_and_drops_siblings_only_on_request() {
+    let cluster = Cluster::start(1, "");
+    for line in ["put k old --ttl 1h", "put k new", "put z v"] {
+        cluster.run(line).ok();
+    }
+    let partial = cluster.place.write("all.jsonl.partial", b"left by an earlier run");
+    fs::set_permissions(partial, fs::Permissions::from_mode(0o644)).unwrap();
+    for name in ["all.jsonl", "new.jsonl"] {
+        cluster.run(&format!("export @{name}")).ok();
+        assert_eq!(cluster.place.path(name).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    let expiry = wait(cluster.client().get("k")).unwrap().items()[0].expires.unwrap().0;
+    let lines = |flags: &str| cluster.run(&format!("export - {flags}")).ok().json_lines();
+    let single = json!({"key": "z", "value": "v"});
+    let siblings = json!({"key": "k", "values": ["old", "new"], "expires_at_ms": [expiry, null]});
+    assert_eq!(lines("--siblings")[0]["expires_at_ms"], siblings["expires_at_ms"]);
+    assert_eq!(lines(""), [siblings, single.clone()]);
+    assert_eq!(lines("--newest"), [json!({"key": "k", "value": "new"}), single]);
+
+    assert!(!cluster.run("export - --format resp").failed(1, "--newest").out.contains("new"));
+    let commands = cluster.run("export - --format resp --newest").ok().out;
+    assert!(commands.contains("new") && !commands.contains("old"), "{commands}");
+}
+
+#[test]
 #[ignore = "runs in .ci/full"]
 fn new_keys_are_restored_in_bulk_next_to_existing_and_deleted_ones() {
     let (source, target) = (Cluster::start(1, ""), Cluster::start(1, ""));
@@ -266,6 +340,27 @@ fn backup_of_format_1_is_restored() {
 }
 
 #[test]
+fn unmarked_leases_are_skipped_only_in_backups_of_format_1() {
+    let cluster = Cluster::start(1, "");
+    wait(cluster.client().put_blind("k", "web-1 4711 0123456789abcdef").ttl(Duration::from_secs(3_600)))
+        .unwrap();
+    for line in ["backup @b", "delete k"] {
+        cluster.run(line).ok();
+    }
+    assert_eq!(cluster.run("restore @b --dry-run --json").ok().json()["added"], 1);
+
+    let path = cluster.place.path("b/000001-full.jsonl.gz");
+    let text = std::io::read_to_string(flate2::read::GzDecoder::new(fs::File::open(&path).unwrap())).unwrap();
+    let lines =
+        text[..text.find(r#"{"end""#).unwrap()].replace(r#""starling_backup":2"#, r#""starling_backup":1"#);
+    let checksum = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(lines.as_bytes()));
+    let mut file = flate2::write::GzEncoder::new(fs::File::create(&path).unwrap(), Default::default());
+    writeln!(file, "{lines}{}", json!({"end": {"keys": 1, "records": 1, "checksum": checksum}})).unwrap();
+    file.finish().unwrap();
+    assert_eq!(cluster.run("restore @b --json").ok().json()["leases"], 1);
+}
+
+#[test]
 fn bulk_commands_neither_create_nor_release_leases() {
     let cluster = Cluster::start(1, "");
     let (client, hour) = (cluster.client(), Duration::from_secs(3_600));
@@ -278,16 +373,14 @@ fn bulk_commands_neither_create_nor_release_leases() {
     };
     let released = acquire("released");
     let marked = wait(client.get("released")).unwrap().values()[0].clone();
-    // A lease as written by `starling lease` in 0.2.0.
-    register("old-released", "web-1 4711 0123456789abcdef");
     register("session", "alice 0123456789abcdef");
     cluster.run("put reused data").ok();
-    assert!(cluster.run("backup @b").ok().out.contains("3 keys"));
-    cluster.run("export @all.jsonl").failed(0, "3 keys exported; 1 leases skipped");
+    assert!(cluster.run("backup @b").ok().out.contains("2 keys"));
+    cluster.run("export @all.jsonl").failed(0, "2 keys exported; 1 leases skipped");
     let session = contents(&client).remove(&b"session"[..]).unwrap();
 
     wait(released.release()).unwrap();
-    for key in ["old-released", "session", "reused"] {
+    for key in ["session", "reused"] {
         cluster.run(&format!("delete {key}")).ok();
     }
     let held = [acquire("held"), acquire("reused")];
@@ -297,10 +390,10 @@ fn bulk_commands_neither_create_nor_release_leases() {
     expected.insert("session".into(), session);
     for options in ["", "--overwrite", "--prune", "--overwrite --prune", "--overwrite --prune --dry-run"] {
         let ran = cluster.run(&format!("restore @b --json {options}"));
-        assert_eq!(ran.failed(1, "reused: the key holds a lease").json()["leases"], 3, "{options}");
+        assert_eq!(ran.failed(1, "reused: the key holds a lease").json()["leases"], 2, "{options}");
         assert_eq!(contents(&client), expected, "{options}");
     }
-    assert_eq!(cluster.run("import @all.jsonl --json").failed(1, "holds a lease").json()["leases"], 1);
+    cluster.run("import @all.jsonl").failed(1, "holds a lease");
     cluster.place.write("lease.tsv", &[b"copy\t", &marked[..]].concat());
     cluster.run("import @lease.tsv").failed(0, "line 1: skipped as a lease");
     assert_eq!(contents(&client), expected);
