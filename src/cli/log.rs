@@ -30,34 +30,12 @@ pub(crate) fn parse_log_format(text: &str) -> Result<LogFormat, String> {
     }
 }
 
-/// Parses a level, or comma-separated `target=level` directives. Directives that name a span
-/// (`target[span]=level`) are ignored: 0.1.0 accepted them, but they never matched any of Starling's events.
+/// Parses a level, or comma-separated `target=level` directives.
 pub(crate) fn log_filter(directives: &str) -> Result<Targets, String> {
-    let plain: Vec<&str> = directives.split(',').map(str::trim).filter(|part| !part.contains('[')).collect();
-    let filter: Targets = plain.join(",").parse().map_err(|error| {
+    let trimmed = Vec::from_iter(directives.split(',').map(str::trim)).join(",");
+    trimmed.parse().map_err(|error| {
         format!("invalid --log {directives:?}: {error}; expected a level, or target=level,...")
-    })?;
-    // A later directive for the same target wins, so the more specific ones go last.
-    let mut given = Vec::from_iter(filter.iter());
-    given.sort_by_key(|(target, _)| target.len());
-    let renamed = given
-        .into_iter()
-        .flat_map(|(target, level)| current_targets(target).into_iter().map(move |target| (target, level)));
-    Ok(filter.clone().with_targets(renamed))
-}
-
-/// Translates a target from 0.1.0 or 0.2.0, when Starling was a single crate, to today's crates.
-fn current_targets(target: &str) -> Vec<String> {
-    let Some(module) = target.strip_prefix("starling::") else { return Vec::new() };
-    if let Some(rest) = module.strip_prefix("server::disk") {
-        vec![format!("starling_store{rest}")]
-    } else if let Some(rest) = module.strip_prefix("http") {
-        vec![format!("starling_http{rest}")]
-    } else if module == "server" {
-        vec!["starling_server".to_owned(), "starling_store".to_owned()]
-    } else {
-        vec![format!("starling_{module}")]
-    }
+    })
 }
 
 /// Escapes control characters in log lines, which may quote what a peer has sent. Each write is a whole line.
@@ -112,30 +90,11 @@ mod tests {
             ("info", false),
             ("DEBUG", true),
             ("info, starling_server=debug", true),
-            ("warn,quinn[drive]=trace", false),
+            ("warn,quinn=trace", false),
         ] {
             let filter = log_filter(directives).unwrap_or_else(|_| panic!("{directives}"));
             assert_eq!(filter.would_enable("starling_server", &Level::DEBUG), debugs_server, "{directives}");
         }
         assert!(log_filter("loud,starling=very").is_err());
-    }
-
-    #[test]
-    fn targets_of_earlier_releases_still_match() {
-        let targets = ["starling_server::peers", "starling_store::log", "starling_http::http1"];
-        for (directives, expected) in [
-            ("starling=debug", [true, true, true]),
-            ("starling::server=debug", [true, true, false]),
-            ("starling::server::disk=debug,starling::server=warn", [false, true, false]),
-            ("starling::server=warn,starling::server::disk=debug", [false, true, false]),
-            ("starling::server::peers=debug,starling::http=debug", [true, false, true]),
-        ] {
-            let filter = log_filter(directives).unwrap();
-            assert_eq!(
-                targets.map(|name| filter.would_enable(name, &Level::DEBUG)),
-                expected,
-                "{directives}"
-            );
-        }
     }
 }

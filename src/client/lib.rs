@@ -103,8 +103,6 @@ pub use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Direction, Explanation, Fault, FaultRule, GcCause, GcStatus, GcWait, Health,
     Injected, MemberView, Obstacle, ReplicaView, Status, Topology,
 };
-/// The names of the tombstone GC types in earlier releases.
-pub use {GcCause as ReapCause, GcEpoch as ReapEpoch, GcStatus as Reaping, GcWait as ReapWait};
 // For the lab and the gateways.
 #[doc(hidden)]
 pub use starling_core::wire::client::{ClientFault, ClientFaultSource};
@@ -125,10 +123,6 @@ use cluster::node_time::Estimator;
 use cluster::view::ClusterView;
 use platform::{Platform, Settings};
 use requests::update::Round;
-
-/// The former name of [`UnknownOutcome`].
-#[deprecated(note = "renamed to `UnknownOutcome`")]
-pub type Unsettled = UnknownOutcome;
 
 /// A client for one cluster.
 ///

@@ -37,8 +37,8 @@ pub struct ControlRequest {
     pub json: bool,
     /// Whether keys and values are base64.
     pub base64: bool,
-    /// Whether a person is waiting at a terminal. A running lab of an earlier release expects the old name.
-    #[serde(default, rename = "is_for_person")]
+    /// Whether a person is waiting at a terminal.
+    #[serde(default)]
     pub is_interactive: bool,
 }
 

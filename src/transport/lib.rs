@@ -55,9 +55,3 @@ pub use identity::{Identity, Role};
 pub use link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 pub use scope::Scope;
 pub use tls::Protocol;
-
-/// The former name of [`closed_connections`].
-#[deprecated(note = "use `closed_connections`")]
-pub mod afterlife {
-    pub use super::closed_connections::ResetSecret;
-}

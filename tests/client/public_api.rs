@@ -78,16 +78,3 @@ fn program_needs_only_the_client_module() {
         client.close().await;
     });
 }
-
-/// Code written before the type was renamed still compiles.
-#[test]
-#[allow(deprecated, reason = "tests the deprecated alias")]
-fn deprecated_names_still_work() {
-    let unknown = starling::client::Unsettled {
-        problem: Problem::new(starling::client::Code::Timeout, "no answer"),
-        dot: None,
-        acks: vec![],
-        attempts: 1,
-    };
-    assert!(matches!(WriteError::Unknown(Box::new(unknown)), WriteError::Unknown(_)));
-}

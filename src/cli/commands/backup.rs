@@ -55,7 +55,7 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     full: bool,
     /// List the existing backups and verify their checksums, instead of taking one
-    #[arg(long, alias = "list", alias = "verify", conflicts_with_all = ["full", "prefix"])]
+    #[arg(long, conflicts_with_all = ["full", "prefix"])]
     check: bool,
     /// Delete old backups, but keep at least the newest N [default: keep all]
     #[arg(long, value_name = "N", env = "STARLING_BACKUP_KEEP", hide_env_values = true, value_parser = parse_keep)]

@@ -77,10 +77,8 @@ pub(crate) struct ExportArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Format {
     /// One JSON object per line
-    #[value(alias = "json", alias = "ndjson")]
     Jsonl,
     /// Redis commands
-    #[value(alias = "redis")]
     Resp,
 }
 

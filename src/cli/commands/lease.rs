@@ -62,7 +62,7 @@ pub(crate) struct LeaseArgs {
     wait: Option<Duration>,
     /// How long the job may take to shut down after a stop signal, before it is killed [default: no limit for
     /// the command, then 90s for its descendants]
-    #[arg(long, alias = "kill-after", value_name = "TIME", value_parser = parse_wait)]
+    #[arg(long, value_name = "TIME", value_parser = parse_wait)]
     grace: Option<Duration>,
     /// Let the command read from the terminal, as `sudo` and `ssh` do to ask for a password
     #[arg(long)]

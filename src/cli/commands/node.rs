@@ -30,7 +30,7 @@ use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files};
 
-/// It is not a flag, because a unit that sets it must also be able to start an earlier release.
+/// Names the file of settings that all nodes share. The systemd unit sets it.
 pub(super) const SHARED_SETTINGS_VARIABLE: &str = "STARLING_SHARED_SETTINGS";
 
 /// Run a node

@@ -35,7 +35,7 @@ pub(crate) struct WatchArgs {
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     /// Resume after this cursor
-    #[arg(long, alias = "cursor", value_name = "CURSOR")]
+    #[arg(long, value_name = "CURSOR")]
     after: Option<Cursor>,
     /// Save the cursor in this file, and resume from it if it exists
     #[arg(long, value_name = "FILE", conflicts_with = "after", value_parser = local_path())]
