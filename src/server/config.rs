@@ -59,7 +59,6 @@ pub struct ServerConfig {
     /// Whether to rebuild the node from the other replicas if its data is missing or untrusted.
     pub recover: bool,
     pub disk: DiskOptions,
-    pub ignored: IgnoredSettings,
     pub log: LogConfig,
     pub http: HttpConfig,
     /// The listeners for Redis clients.
@@ -397,7 +396,6 @@ impl Settings {
             recover: self.recover.unwrap_or(false),
             http: self.http.resolve()?,
             redis: self.redis.resolve()?,
-            ignored: self.disk.ignored(),
             disk: self.disk.resolve(*memory_limit::MEMORY_LIMIT)?,
             log: self.log.resolve(),
         })

@@ -30,27 +30,14 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
     let (example, full) =
         (Settings::load(&deploy_file("node.example.toml")).unwrap(), Settings::load(&full).unwrap());
 
-    // Every setting is in the example, except obsolete ones and those without a default. The debug output
+    // Every setting is in the example, except those without a default. The debug output
     // lists all fields of all tables.
     let shown = format!("{full:#?}");
     let unset: Vec<&str> = shown.lines().filter(|line| line.ends_with(": None,")).map(str::trim).collect();
     assert_eq!(
         unset,
-        [
-            "ca",
-            "cert",
-            "key",
-            "secrets",
-            "large_record_bytes",
-            "blocks_from_records",
-            "listen",
-            "listen_tls",
-            "tokens",
-            "listen",
-            "listen_tls",
-            "prefix"
-        ]
-        .map(|name| format!("{name}: None,"))
+        ["ca", "cert", "key", "secrets", "listen", "listen_tls", "tokens", "listen", "listen_tls", "prefix"]
+            .map(|name| format!("{name}: None,"))
     );
     let defaults = shown.lines().filter(|line| line.contains(": Some(")).count()
         - format!("{example:#?}").lines().filter(|line| line.contains(": Some(")).count();

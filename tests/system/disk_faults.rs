@@ -186,7 +186,7 @@ fn corrupt_value_does_not_stop_the_node_and_the_loss_can_be_accepted_later() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn migration_starts_only_if_there_is_enough_space() {
-    let mut target = FaultyNode::unstarted("blocks_from_records = 0\nfree_space_floor_bytes = 0");
+    let mut target = FaultyNode::unstarted("free_space_floor_bytes = 0");
     let format = target.place.path("data/format");
     old_directory::unpack(old_directory::FORMAT_8, &target.place.path("data"));
     target.place.write("free", b"3000000");
@@ -196,7 +196,6 @@ fn migration_starts_only_if_there_is_enough_space() {
 
     target.place.write("free", b"7000000");
     target.start(&[]);
-    target.await_log("disk.blocks_from_records is ignored");
     assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 13 "));
     assert_eq!(target.run(&["list", "--count", "--deadline", "30s"]).ok().out.trim(), "800");
 }

@@ -198,7 +198,6 @@ impl NodeArgs {
         let options = startup.server_options();
         let Startup { defaults, config, credentials, peer } = startup;
         sources.defaults = defaults;
-        config.ignored.warn();
         let mut loaded = Loaded {
             settings: sources.merge(files),
             config: config.clone(),

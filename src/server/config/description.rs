@@ -34,9 +34,6 @@ impl ServerConfig {
             ("log.level", &log.level),
         ]);
         settings.extend(self.tuning(TakesEffect::Live));
-        for (name, value, default) in self.ignored.all() {
-            settings.insert(name.to_owned(), value.unwrap_or(default).to_string());
-        }
         settings
     }
 

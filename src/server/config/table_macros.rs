@@ -24,7 +24,7 @@ macro_rules! settings_table {
 /// and when a change [takes effect](TakesEffect).
 macro_rules! tuning_table {
     ($table:literal: $name:ident => $target:ident {
-        $($(#[$meta:meta])* $setting:ident: $type:ty $(=> $field:ident ($when:ident))?,)+
+        $($(#[$meta:meta])* $setting:ident: $type:ty => $field:ident ($when:ident),)+
     }) => {
         settings_table! {
             #[doc = concat!("The table `[", $table, "]`; see [`", stringify!($target), "`].")]
@@ -35,9 +35,9 @@ macro_rules! tuning_table {
             fn with_defaults(&self) -> $target {
                 use $crate::config::table_macros::Field;
                 let mut target = $target::default();
-                $($(if let Some(value) = self.$setting {
+                $(if let Some(value) = self.$setting {
                     target.$field = Field::from_setting(value);
-                })?)+
+                })+
                 target
             }
 
@@ -45,7 +45,7 @@ macro_rules! tuning_table {
             pub(super) fn describe(target: &$target) -> Vec<$crate::config::table_macros::Described> {
                 use $crate::config::table_macros::{Field, TakesEffect};
                 let name = |setting| format!("{}.{setting}", $table);
-                vec![$($((name(stringify!($setting)), Field::<$type>::as_setting(&target.$field), TakesEffect::$when),)?)+]
+                vec![$((name(stringify!($setting)), Field::<$type>::as_setting(&target.$field), TakesEffect::$when),)+]
             }
         }
     };

@@ -38,10 +38,6 @@ tuning_table! {
         cache_bytes: u64 => cache_bytes (AtStart),
         /// Memory for the change history, from which watches resume.
         history_bytes: u64 => history_bytes (Live),
-        /// Obsolete; see [`IgnoredSettings`].
-        large_record_bytes: u64,
-        /// Obsolete; see [`IgnoredSettings`].
-        blocks_from_records: u64,
         /// Compact the value log when its size exceeds this percentage of its live data.
         compact_percent: u64 => compact_percent (Live),
         /// Do not compact a value log that is smaller than this.
@@ -290,41 +286,7 @@ impl HintSettings {
     }
 }
 
-/// The settings with which earlier releases chose a storage layout. They are accepted and reported, but have
-/// no effect.
-#[derive(Clone, Copy, Debug)]
-pub struct IgnoredSettings {
-    large_record_bytes: Option<u64>,
-    blocks_from_records: Option<u64>,
-}
-
-impl IgnoredSettings {
-    /// The name, configured value and former default of each setting.
-    pub(super) fn all(self) -> [(&'static str, Option<u64>, u64); 2] {
-        [
-            ("disk.large_record_bytes", self.large_record_bytes, 32 << 10),
-            ("disk.blocks_from_records", self.blocks_from_records, 50_000),
-        ]
-    }
-
-    /// Logs a warning for each setting that is configured.
-    pub fn warn(self) {
-        for (name, ..) in self.all().into_iter().filter(|(_, value, _)| value.is_some()) {
-            tracing::warn!(
-                "{name} is ignored, because the store has only one layout; you can remove the setting"
-            );
-        }
-    }
-}
-
 impl DiskSettings {
-    pub(super) fn ignored(&self) -> IgnoredSettings {
-        IgnoredSettings {
-            large_record_bytes: self.large_record_bytes,
-            blocks_from_records: self.blocks_from_records,
-        }
-    }
-
     /// Lowers the defaults if they would not fit into `memory_limit`.
     pub(super) fn resolve(mut self, memory_limit: Option<u64>) -> Result<DiskOptions, ConfigError> {
         if self.segment_bytes.is_some_and(|bytes| bytes < 64 << 10) {

@@ -50,8 +50,6 @@ fn every_setting_of_a_file_is_applied() {
         free_space_floor_bytes = 5
         warm_up_max_ms = 14
         cache_bytes = 6
-        large_record_bytes = 12
-        blocks_from_records = 13
         compact_percent = 7
         compact_floor_bytes = 8
         compact_bytes_per_second = 9
@@ -94,7 +92,6 @@ fn every_setting_of_a_file_is_applied() {
     assert_eq!(config.credentials.unwrap().certificate, PathBuf::from("/cert"));
     assert_eq!(config.log, LogConfig { format: LogFormat::Json, level: "debug".to_owned() });
     assert_eq!((config.disk.segment_bytes, config.disk.cache_bytes), (1 << 20, 6));
-    assert_eq!(config.ignored.all().map(|(_, value, _)| value), [Some(12), Some(13)]);
     assert_eq!((config.disk.checkpoint_bytes, config.disk.backlog_bytes_max), (2, 4));
     assert_eq!((config.disk.memtable_bytes, config.disk.checkpoint_interval), (11, Duration::from_millis(3)));
     assert_eq!(config.disk.free_space_floor, 5);
