@@ -1,7 +1,7 @@
 //! The lessons and scenarios that are built in.
 
 use serde::Serialize;
-use starling_scenario::{RENAMED, Scenario};
+use starling_scenario::Scenario;
 
 use crate::tour::Tour;
 
@@ -21,8 +21,6 @@ pub(crate) struct Catalog {
 struct Entry {
     /// The name in the page's URL.
     name: &'static str,
-    /// The name in links from earlier releases.
-    former_name: Option<&'static str>,
     /// The path in the repository.
     file: String,
     script: &'static str,
@@ -40,7 +38,6 @@ fn entries(files: &[(&'static str, &'static str)], folder: &str) -> Vec<Entry> {
     let entry = |&(name, script): &(&'static str, &'static str)| {
         Some(Entry {
             name: name.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-'),
-            former_name: RENAMED.iter().find(|(_, current)| *current == name).map(|(former, _)| *former),
             file: format!("{folder}/{name}.scenario"),
             script,
             tour: Tour::of(script, &Scenario::parse(script).ok()?),

@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! partition n1,n2 | n3,n4,n5      partition the groups; a single group is isolated from all other nodes
-//! cut n1,n2 | n3,n4,n5            the same
 //! cut n1 > n2                     drop traffic from n1 to n2; <> for both directions
 //! delay 50ms 10ms n1 > n2         delay by 50 ms ± 10 ms; applies to every link if none is given
 //! loss 5% n1 <> n2                drop 5 % of datagrams; likewise duplicate and reorder
@@ -140,10 +139,6 @@ const CLOCK_SHIFT_MAX: Duration = Duration::from_secs(35 * 24 * 3_600);
 /// The default timeout of `wait`.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(60);
 
-/// `wait` reads a number without a unit as seconds if it is below this value, and as milliseconds otherwise.
-/// Earlier versions always read milliseconds.
-const WAIT_MILLIS_FROM: f64 = 1_000.0;
-
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
 impl Command {
@@ -194,7 +189,6 @@ impl Parser<'_> {
             "heal" => return alone(Command::Heal),
             "stop" => return alone(Command::Stop),
             "partition" => Command::Partition(self.groups(rest)?),
-            "cut" if rest.iter().any(|word| word.contains('|')) => Command::Partition(self.groups(rest)?),
             "cut" => match self.links(rest)? {
                 Links::All => return Err("missing the link to cut".to_owned()),
                 links => Command::Fault(links, FaultChange::Cut),
@@ -259,7 +253,7 @@ impl Parser<'_> {
             },
             "wait" => match units::take(Kind::Span, rest) {
                 None => Command::Wait(WAIT_DEFAULT),
-                Some((span, [])) => Command::Wait(self.span(&span, bare_unit_of_wait(&span))?),
+                Some((span, [])) => Command::Wait(self.span(&span, Bare::Seconds)?),
                 Some((_, [word, ..])) => return Err(format!("unexpected argument {word:?}")),
             },
             _ => return Err(format!("unsupported command: {}", self.usage)),
@@ -413,14 +407,6 @@ impl Parser<'_> {
     }
 }
 
-/// The unit that `wait` assumes for a number without one.
-fn bare_unit_of_wait(number: &str) -> Bare {
-    match number.parse::<f64>() {
-        Ok(number) if number >= WAIT_MILLIS_FROM => Bare::Millis,
-        _ => Bare::Seconds,
-    }
-}
-
 /// Parses a replication factor.
 pub fn replicas(text: &str) -> Result<Replicas, String> {
     let count = text.parse().ok().and_then(|count| Replicas::new(count).ok());
@@ -500,8 +486,7 @@ mod tests {
             ("wait 1m", "wait 60s"),
             ("wait 30", "wait 30s"),
             ("wait 999.5", "wait 999500ms"),
-            ("wait 1000", "wait 1s"),
-            ("wait 60000", "wait 1m"),
+            ("wait 1000", "wait 1000s"),
         ] {
             assert_eq!(parse(written), parse(meant), "{written}");
             assert!(parse(written).is_ok(), "{written}");
@@ -509,7 +494,6 @@ mod tests {
         for (line, said) in [
             ("delay 50 10ms", "50 has no unit; assuming 50 ms"),
             ("wait 30", "30 has no unit; assuming 30 s"),
-            ("wait 60000", "60000 has no unit; assuming 60000 ms"),
         ] {
             let mut assumed = Vec::new();
             let words: Vec<_> = line.split(' ').map(str::to_owned).collect();

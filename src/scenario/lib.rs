@@ -26,7 +26,6 @@ mod encoding;
 pub mod expectation;
 pub mod link_faults;
 pub mod parse;
-mod renamed;
 pub mod report_text;
 pub mod requests;
 pub mod run;
@@ -37,7 +36,6 @@ pub mod zones;
 
 pub use encoding::decode;
 pub use parse::ScenarioError;
-pub use renamed::RENAMED;
 pub use run::{Outcome, run_on};
 pub use script::Scenario;
 pub use target::{ScenarioTarget, TargetKind};

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use starling::scenario::{RENAMED, Scenario};
+use starling::scenario::Scenario;
 
 use crate::program::Place;
 
@@ -53,18 +53,6 @@ fn each<T: Sync>(items: &[T], at_once: usize, what: impl Fn(&T) -> Result<(), St
         let workers: Vec<_> = (0..at_once).map(|_| scope.spawn(worker)).collect();
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     })
-}
-
-#[test]
-#[ignore = "runs in .ci/full"]
-fn renamed_scenarios_run_under_their_former_names() {
-    let place = Place::new();
-    for (former, name) in RENAMED {
-        let path = folder().join(former).with_extension("scenario");
-        let ran = place.run(&["sim", "--scenario", path.to_str().unwrap()]).ok();
-        let trace = folder().join(format!("../golden/traces/{name}.trace"));
-        assert_eq!(ran.out, std::fs::read_to_string(trace).unwrap());
-    }
 }
 
 #[test]

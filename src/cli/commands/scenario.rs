@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use starling_lab::cluster::Lab;
 use starling_lab::scenario::run_scenario;
-use starling_scenario::{Outcome, RENAMED, Scenario, decode};
+use starling_scenario::{Outcome, Scenario, decode};
 use starling_sim::Recording;
 use starling_text::to_line;
 
@@ -26,16 +26,9 @@ struct OutcomeJson {
 /// Parses the scenario in a file.
 pub(crate) fn read(file: &Path) -> Result<Scenario, Failure> {
     let named = |why: &dyn std::fmt::Display| Failure::Failed(format!("{}: {why}", file.display()));
-    let bytes =
-        std::fs::read(after_rename(file).as_deref().unwrap_or(file)).map_err(|error| named(&error))?;
+    let bytes = std::fs::read(file).map_err(|error| named(&error))?;
     let text = decode(bytes).map_err(|error| named(&error))?;
     Scenario::parse(&text).map_err(|error| named(&error))
-}
-
-/// The current path of a built-in scenario, if `file` is its former path and no longer exists.
-fn after_rename(file: &Path) -> Option<PathBuf> {
-    let (_, name) = RENAMED.iter().find(|(former, _)| file.ends_with(format!("{former}.scenario")))?;
-    (!file.exists()).then(|| file.with_file_name(format!("{name}.scenario")))
 }
 
 /// Runs a scenario in the simulator. With `trace`, the nodes' trace is printed after the report or written to

@@ -33,6 +33,8 @@ or JSON objects:
   {{\"op\":\"set\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}}
   {{\"op\":\"get\",\"key\":{{\"base64\":\"/w==\"}}}}
   {{\"op\":\"increment\",\"key\":\"k\",\"value\":5}}
+  {{\"op\":\"map put\",\"key\":\"k\",\"field\":\"f\",\"value\":\"v\"}}
+  {{\"op\":\"list\",\"prefix\":\"user:\"}}
 
 set replaces the current value; put without a context or condition adds a sibling. \
 Every operation also accepts via=NAME and deadline=2s. LEVEL is one, majority, all or a number. \

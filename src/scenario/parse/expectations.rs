@@ -57,7 +57,7 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
             Condition::Outcome(Outcome::NotApplied)
         }
         "unavailable" => Condition::Unavailable,
-        "values" | "value" => {
+        "values" => {
             let values = words_until_or(words);
             if values.is_empty() {
                 return Err(

@@ -149,7 +149,7 @@ fn keywords_are_case_insensitive_but_values_are_not() {
 
 #[test]
 fn cut_between_groups_is_a_partition() {
-    let scenario = parse("at 1s cut n1,n2 | n3,n4,n5\nat 1s partition n1 n2 | n3 n4 n5\nat 2s heal");
+    let scenario = parse("at 1s partition n1,n2 | n3,n4,n5\nat 1s partition n1 n2 | n3 n4 n5\nat 2s heal");
     assert_eq!(scenario.steps[0].action, scenario.steps[1].action);
     let StepAction::Command(Command::Partition(groups)) = &scenario.steps[0].action else { panic!() };
     let mut faults = LinkFaults::default();

@@ -25,7 +25,6 @@ impl Operation {
     /// Parses a JSON object.
     pub fn parse_json(line: &str) -> Result<Operation, String> {
         let mut object: OperationJson = serde_json::from_str(line).map_err(|error| error.to_string())?;
-        object.op = object.op.replace("map_", "map ").replace("map-", "map ");
         let bytes =
             |value| Text::into_bytes(serde_json::from_value(value).map_err(|error| error.to_string())?);
         let mut field = || bytes(object.options.remove("field").ok_or("missing field `field`")?);

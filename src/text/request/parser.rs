@@ -78,7 +78,7 @@ impl<'a> Parser<'a> {
         let key = match self.rest.first() {
             // `list` takes an optional key prefix.
             next if self.verb.arguments == 0
-                && next.is_none_or(|word| !is_literal && self.is_option(word) && !was_prefix(word)) =>
+                && next.is_none_or(|word| !is_literal && self.is_option(word)) =>
             {
                 Bytes::new()
             }
@@ -108,11 +108,6 @@ impl<'a> Parser<'a> {
         while !self.rest.is_empty() {
             self.option(&mut options)?;
         }
-        if action == Action::List && key == "reverse" && !is_literal && !options.reverse {
-            options
-                .assumed
-                .push("took reverse as the prefix; for descending order, write list --reverse".to_owned());
-        }
         // A scenario may send what a correct client would not, to see how the nodes respond.
         if is_prompt {
             options.check_condition()?;
@@ -122,9 +117,9 @@ impl<'a> Parser<'a> {
 
     fn value(&mut self, is_literal: bool) -> Result<Bytes, String> {
         match self.rest {
-            [flag, file, rest @ ..] if !is_literal && names_file(flag, file) => {
+            [flag, rest @ ..] if !is_literal && flag == "--file" => {
                 self.rest = rest;
-                read_file(Path::new(file))
+                read_file(Path::new(self.word("a file")?))
             }
             // If the value was forgotten, do not store the condition as the value.
             [last] if !is_literal && CONDITIONS.contains(&option_name(last).as_str()) => {
@@ -292,22 +287,10 @@ fn option_name(word: &str) -> String {
     word.trim_start_matches("--").split('=').next().unwrap_or_default().to_lowercase()
 }
 
-/// Whether the first word after `list` stays a prefix for backward compatibility, although it now looks like an option.
-fn was_prefix(word: &str) -> bool {
-    let word = word.to_lowercase();
-    word == "reverse" || word.strip_prefix("r=").is_some_and(|level| crate::parse_level(level).is_err())
-}
-
-/// Whether two words are `--file FILE`. For backward compatibility, `--file` is taken as the value itself if
-/// the next word is one of the write options that predate `--file`.
-fn names_file(flag: &str, file: &str) -> bool {
-    flag == "--file" && !["context", "w", "sloppy", "via", "deadline"].contains(&option_name(file).as_str())
-}
-
 /// Whether the words are a request like `put KEY --file FILE`.
 pub fn reads_file(words: &[String]) -> bool {
-    let [verb, key, flag, file, ..] = words else { return false };
-    Verb::named(verb).is_some_and(Verb::takes_value) && key != "--" && names_file(flag, file)
+    let [verb, key, flag, _, ..] = words else { return false };
+    Verb::named(verb).is_some_and(Verb::takes_value) && key != "--" && flag == "--file"
 }
 
 /// Rewrites `put KEY --file FILE` or the lab's `save FILE` with an absolute path, for a process with a different

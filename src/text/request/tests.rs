@@ -61,9 +61,9 @@ fn value_may_be_in_a_file() {
     let put = line(&format!("put k --file '{name}' w=one")).unwrap();
     assert_eq!((put.action, put.options.w), (Action::Put(Bytes::from_static(b"\xff\n")), Level::One));
     assert!(line("put k --file /none").unwrap_err().contains("cannot open /none"));
-    for literal in ["put k --file", "put k --file w=one", "put -- k --file", "put k --file sloppy"] {
-        assert_eq!(line(literal).unwrap().action, Action::Put(Bytes::from("--file")), "{literal}");
-    }
+    assert!(line("put k --file").unwrap_err().contains("expected a file"));
+    assert!(line("put k --file sloppy").unwrap_err().contains("cannot open sloppy"));
+    assert_eq!(line("put -- k --file").unwrap().action, Action::Put(Bytes::from("--file")));
 }
 
 #[test]
@@ -240,8 +240,9 @@ fn list_options_do_not_take_over_the_prefixes_of_earlier_releases() {
     let parsed = |line| {
         Operation::parse_line(line, false).map(|list| (list.key, list.options.reverse, list.options.r))
     };
-    assert_eq!(parsed("list reverse"), Ok(("reverse".into(), false, Level::Majority)));
-    assert_eq!(parsed("list r=a/ reverse"), Ok(("r=a/".into(), true, Level::Majority)));
+    assert_eq!(parsed("list reverse"), Ok(("".into(), true, Level::Majority)));
+    assert_eq!(parsed("list -- reverse"), Ok(("reverse".into(), false, Level::Majority)));
+    assert_eq!(parsed("list -- r=a/ reverse"), Ok(("r=a/".into(), true, Level::Majority)));
     assert_eq!(parsed("list r=one reverse"), Ok(("".into(), true, Level::One)));
     assert_eq!(parsed("list --reverse"), Ok(("".into(), true, Level::Majority)));
     assert!(parsed("list a r=all").unwrap_err().contains("one or majority"));
@@ -263,7 +264,7 @@ fn map_value_is_optional() {
         ("map put cart milk -2 --ttl 1m", "-2"),
         ("map put -- cart milk w=one", "w=one"),
         (r#"{"op":"map put","key":"cart","field":"milk","value":"2"}"#, "2"),
-        (r#"{"op":"map_put","key":"cart","field":{"base64":"bWlsaw=="}}"#, ""),
+        (r#"{"op":"map put","key":"cart","field":{"base64":"bWlsaw=="}}"#, ""),
     ] {
         assert_eq!(action(line), Ok(Action::MapPut { field: "milk".into(), value: value.into() }), "{line}");
     }

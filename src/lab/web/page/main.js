@@ -47,7 +47,7 @@ async function route() {
   const { lessons, scenarios } = await loadCatalog();
   const [name, seed] = [query.get("lesson") ?? query.get("scenario"), query.get("seed")];
   const entries = query.has("lesson") ? lessons : scenarios;
-  const entry = entries.find((entry) => name && [entry.name, entry.former_name].includes(name));
+  const entry = entries.find((entry) => entry.name === name);
   if (entry) return openTour(entry, Math.trunc(Number(query.get("step"))) || 0);
   if (seed) return openSeed(seed);
   const isWelcome = !query.has("experiment");

@@ -104,7 +104,7 @@ interface TourStep {
 }
 
 type Question = { text: string; choices: string[]; answer: number | null; options: string[] };
-type CatalogEntry = { name: string; former_name: string | null; file: string; script: string; tour: Tour };
+type CatalogEntry = { name: string; file: string; script: string; tour: Tour };
 type Catalog = { lessons: CatalogEntry[]; scenarios: CatalogEntry[] };
 
 interface Run {
