@@ -1,33 +1,22 @@
 //! Distinguishes leases from data, so that backup and export skip leases, and restore and import never write
 //! or overwrite one.
-//!
-//! A lease is a register (a key written with compare-and-set) whose value expires and has the form
-//! `HOLDER (starling-lease) NONCE`. Clients of version 0.2.0 omit the `(starling-lease)` marker, so their
-//! leases can only be recognised by the form `HOLDER NONCE`, which ordinary data may have too.
 
-use starling_client::Lease;
-use starling_client::held_lease::before_nonce;
+use starling_client::held_lease::{before_nonce, holder};
 
-/// The lease's holder, if the value looks like a lease written by any Starling release.
-pub fn holder(value: &[u8]) -> Option<&[u8]> {
-    before_nonce(value).map(|rest| rest.strip_suffix(Lease::MARKER.as_bytes()).unwrap_or(rest))
-}
-
-/// Whether the value has the lease marker, and so is certainly a lease. Backups and exports leave out only
-/// these values.
+/// Whether the value has the lease marker.
 pub fn is_marked(value: &[u8]) -> bool {
-    before_nonce(value).is_some_and(|rest| rest.ends_with(Lease::MARKER.as_bytes()))
+    holder(value).is_some()
 }
 
-/// Whether a value from a file is a lease, and so must not be written. That is the case if it has the lease
-/// marker, or if it expires and has the form `HOST PID NONCE`, which `starling lease` wrote in 0.2.0. A
+/// Whether a value from a backup of format 1 is a lease, and so must not be written. That is the case if it has the
+/// lease marker, or if it expires and has the form `HOST PID NONCE`, which leases had before the marker. A
 /// broader rule would also drop ordinary data, such as session tokens.
 pub fn is_saved_lease(value: &[u8], expires: bool) -> bool {
     let is_host_and_pid = |holder: &[u8]| {
         let words = str::from_utf8(holder).ok().and_then(|holder| holder.split_once(' '));
         words.is_some_and(|(_, pid)| pid.parse::<u32>().is_ok())
     };
-    is_marked(value) || expires && holder(value).is_some_and(is_host_and_pid)
+    is_marked(value) || expires && before_nonce(value).is_some_and(is_host_and_pid)
 }
 
 /// The error for a key that is not overwritten because it may be a held lease.
@@ -42,8 +31,8 @@ mod tests {
     fn leases_are_distinguished_from_data() {
         for (value, expected_holder, marked, saved) in [
             ("n1 (starling-lease) 0123456789abcdef", Some("n1"), true, true),
-            ("web-1 4711 0123456789abcdef", Some("web-1 4711"), false, true),
-            ("alice 0123456789abcdef", Some("alice"), false, false),
+            ("web-1 4711 0123456789abcdef", None, false, true),
+            ("alice 0123456789abcdef", None, false, false),
             ("0123456789abcdef", None, false, false),
             ("about (starling-lease) and other words", None, false, false),
         ] {

@@ -19,7 +19,7 @@
 
 use bytes::Bytes;
 use starling_client::AtomicEntry;
-use starling_client::held_lease::before_nonce;
+use starling_client::held_lease::{before_nonce, holder};
 
 use crate::error::{Error, Result};
 use crate::limits::VALUE_BYTES_MAX;
@@ -124,7 +124,7 @@ pub(crate) fn write_collection(
 
 /// Whether a native client may hold this key as a lease. Never true of a value that the gateway encoded.
 pub(crate) fn may_be_held_lease(entry: &AtomicEntry) -> bool {
-    entry.expires().is_some() && entry.value().is_some_and(|value| before_nonce(value).is_some())
+    entry.expires().is_some() && entry.value().is_some_and(|value| holder(value).is_some())
 }
 
 fn envelope(kind: Type, length: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Bytes {

@@ -151,7 +151,10 @@ impl LeaseArgs {
                     "was granted too late to use it".to_owned()
                 }
                 Ok(Acquired::Taken(found))
-                    if found.values.iter().any(|value| starling_bulk::leases::holder(value).is_none()) =>
+                    if found
+                        .values
+                        .iter()
+                        .any(|value| starling_client::held_lease::holder(value).is_none()) =>
                 {
                     let why = format!("{} holds a value that is not a lease: choose another name", self.name);
                     return Err(Failure::Failed(why));
@@ -236,7 +239,7 @@ impl LeaseArgs {
 }
 
 fn holder_of(found: &Found) -> String {
-    let holder = found.values.first().and_then(|value| starling_bulk::leases::holder(value));
+    let holder = found.values.first().and_then(|value| starling_client::held_lease::holder(value));
     holder.map_or("someone else".to_owned(), |holder| {
         String::from_utf8_lossy(holder).escape_debug().to_string()
     })

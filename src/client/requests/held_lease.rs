@@ -1,20 +1,23 @@
 //! Recognises leases among other keys, so that bulk operations never release one.
+//!
+//! A lease's value expires, and has the form `HOLDER (starling-lease) NONCE`.
 
 use super::reading::Reading;
+use crate::Lease;
 
 impl Reading {
-    /// Whether the key may be a held lease: it has a single, expiring value that ends in a space and a nonce
-    /// of 16 hex digits.
-    ///
-    /// Leases written by 0.2.0 clients have no other marker. Ordinary data of the same shape matches too.
-    /// That is safer than missing a lease, because releasing a lease by accident would let two clients hold
-    /// it at once.
+    /// Whether the key may be a held lease: it has a single, expiring value with the lease marker.
     #[doc(hidden)]
     pub fn may_be_held_lease(&self) -> bool {
         !self.is_map()
             && self.expires().is_some()
-            && matches!(self.values(), [value] if before_nonce(value).is_some())
+            && matches!(self.values(), [value] if holder(value).is_some())
     }
+}
+
+/// The lease's holder, if the value is a lease.
+pub fn holder(value: &[u8]) -> Option<&[u8]> {
+    before_nonce(value)?.strip_suffix(Lease::MARKER.as_bytes())
 }
 
 /// The part of a lease's value before its nonce of 16 hex digits.

@@ -87,8 +87,7 @@ pub(crate) async fn acquire(
         return Err(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) });
     }
     let asked = Asked::now(client);
-    // The nonce distinguishes this lease from earlier ones with the same holder. Clients of version 0.2.0
-    // expect it at the end of the value.
+    // The nonce distinguishes this lease from earlier ones with the same holder.
     let nonce =
         operation.map_or_else(|| client.cluster.with_rng(|rng| rng.bits()), |operation| operation.nonce);
     let holder =

@@ -384,19 +384,20 @@ fn bulk_commands_neither_create_nor_release_leases() {
         cluster.run(&format!("delete {key}")).ok();
     }
     let held = [acquire("held"), acquire("reused")];
-    // A lease as written by `Client::acquire` in 0.2.0.
-    register("old-held", "n2 0123456789abcdef");
     let mut expected = contents(&client);
     expected.insert("session".into(), session);
     for options in ["", "--overwrite", "--prune", "--overwrite --prune", "--overwrite --prune --dry-run"] {
         let ran = cluster.run(&format!("restore @b --json {options}"));
-        assert_eq!(ran.failed(1, "reused: the key holds a lease").json()["leases"], 2, "{options}");
+        assert_eq!(ran.failed(1, "reused: the key holds a lease").json()["leases"], 1, "{options}");
         assert_eq!(contents(&client), expected, "{options}");
     }
     cluster.run("import @all.jsonl").failed(1, "holds a lease");
     cluster.place.write("lease.tsv", &[b"copy\t", &marked[..]].concat());
     cluster.run("import @lease.tsv").failed(0, "line 1: skipped as a lease");
     assert_eq!(contents(&client), expected);
+    // Without the marker, a value is data, whatever it looks like.
+    register("token", "bob 0123456789abcdef");
+    assert_eq!(cluster.run("restore @b --prune --json").failed(1, "holds a lease").json()["deleted"], 1);
     for mut lease in held {
         assert!(wait(lease.renew()).unwrap());
     }
