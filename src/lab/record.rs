@@ -141,10 +141,9 @@ pub(super) fn holder(dir: &Path) -> Option<String> {
 impl LabRecord {
     /// Describes a new lab with nodes n1, n2, ..., which have no ports yet.
     pub fn new(nodes: u16, replicas: u8, zones: &Zones) -> Result<LabRecord, LabError> {
-        let mut random = [0; 6];
-        getrandom::fill(&mut random)
+        let random = getrandom::u64()
             .map_err(|error| LabError::Process(format!("cannot generate a random cluster name: {error}")))?;
-        let cluster = random.iter().fold("lab-".to_owned(), |name, byte| format!("{name}{byte:02x}"));
+        let cluster = format!("lab-{:012x}", random >> 16);
         let authority = development_directory()?;
         // The CA is in a subdirectory of the configuration directory.
         let config_dir = authority.parent().unwrap_or(&authority);

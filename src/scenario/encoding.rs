@@ -2,14 +2,8 @@
 
 /// Decodes a scenario file, which is UTF-8, or UTF-16 with a byte-order mark.
 pub fn decode(bytes: Vec<u8>) -> Result<String, &'static str> {
-    let from_bytes: fn([u8; 2]) -> u16 = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).map_err(|_| "not valid UTF-8; save the file as UTF-8"),
-    };
-    let (units, rest) = bytes.as_chunks::<2>();
-    let text = char::decode_utf16(units.iter().copied().map(from_bytes)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).ok_or("not valid UTF-16; save the file as UTF-8")
+    let (text, _, is_invalid) = encoding_rs::UTF_8.decode(&bytes);
+    if is_invalid { Err("not valid UTF-8 or UTF-16; save the file as UTF-8") } else { Ok(text.into_owned()) }
 }
 
 #[cfg(test)]

@@ -12,9 +12,10 @@ pub mod words;
 
 use std::time::{Duration, SystemTime};
 
-use base64::engine::general_purpose::{NO_PAD, PAD, STANDARD, URL_SAFE_NO_PAD};
-use base64::engine::{DecodePaddingMode, GeneralPurpose};
-use base64::{DecodeError, Engine, alphabet};
+use base64::engine::general_purpose::{
+    GeneralPurpose, STANDARD, STANDARD_PAD_INDIFFERENT, URL_SAFE_NO_PAD, URL_SAFE_PAD_INDIFFERENT,
+};
+use base64::{DecodeError, Engine};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::causality::ContextToken;
@@ -56,25 +57,16 @@ pub fn parse_bytes(word: &str, base64: bool) -> Result<Bytes, String> {
 }
 
 fn decode_base64(text: &str) -> Result<Bytes, String> {
-    decode(text).map(Bytes::from).map_err(|error| {
+    decode(text, &STANDARD_PAD_INDIFFERENT).map(Bytes::from).map_err(|error| {
         let begin: String = text.chars().take(40).collect();
         let rest = if begin.len() < text.len() { "..." } else { "" };
         format!("{begin:?}{rest} is not base64: {error}")
     })
 }
 
-/// Accepts either alphabet of RFC 4648, with or without padding, and white space anywhere, because `base64`
-/// and terminals wrap lines.
-fn decode(text: &str) -> Result<Vec<u8>, DecodeError> {
-    const PADDING: DecodePaddingMode = DecodePaddingMode::Indifferent;
-    const PLAIN: GeneralPurpose =
-        GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_padding_mode(PADDING));
-    const FOR_URLS: GeneralPurpose =
-        GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.with_decode_padding_mode(PADDING));
-    let mut digits = text.as_bytes().to_vec();
-    digits.retain(|byte| !byte.is_ascii_whitespace());
-    let is_for_urls = digits.iter().any(|byte| matches!(byte, b'-' | b'_'));
-    if is_for_urls { FOR_URLS.decode(digits) } else { PLAIN.decode(digits) }
+/// Ignores white space, because `base64` and terminals wrap lines.
+fn decode(text: &str, engine: &GeneralPurpose) -> Result<Vec<u8>, DecodeError> {
+    engine.decode(String::from_iter(text.split_ascii_whitespace()))
 }
 
 /// Formats bytes for one line of terminal output: as text with control characters escaped, or as
@@ -106,7 +98,7 @@ pub fn context_text(context: &ContextToken) -> String {
 
 /// Parses the output of [`context_text`]. Only the nodes can verify that a context is authentic.
 pub fn parse_context(text: &str) -> Result<ContextToken, String> {
-    match decode(text) {
+    match decode(text, &URL_SAFE_PAD_INDIFFERENT) {
         Ok(bytes) => Ok(ContextToken::from(Bytes::from(bytes))),
         Err(error) => Err(format!("invalid context ({error}): pass it exactly as the get returned it")),
     }
@@ -238,14 +230,15 @@ mod tests {
     }
 
     #[test]
-    fn base64_may_be_wrapped_and_use_either_alphabet() {
+    fn base64_may_be_wrapped_or_unpadded() {
         let bytes = [0xfb; 60];
         let lines = STANDARD.encode(bytes).as_bytes().chunks(76).map(<[u8]>::to_vec).collect::<Vec<_>>();
         let wrapped = String::from_utf8(lines.join(&b"\r\n"[..])).unwrap() + "\n";
         assert_eq!(parse_bytes(&wrapped, true).unwrap(), bytes[..]);
-        for spelled in ["+/8=", "+/8", "-_8=", "-_8", " - _8\t"] {
+        for spelled in ["+/8=", "+/8", " + /8\t"] {
             assert_eq!(parse_bytes(spelled, true).unwrap(), [0xfb, 0xff][..], "{spelled:?}");
         }
+        assert!(parse_bytes("-_8=", true).is_err() && parse_context("+/8B").is_err());
         assert_eq!(parse_context("-_8\n  B"), parse_context("-_8B"));
         assert_eq!(parse_bytes(" \n", true).unwrap(), b""[..]);
     }

@@ -38,9 +38,9 @@ pub(super) type Problem = &'static str;
 impl Pem {
     /// Extracts the PEM blocks and ignores any text around them.
     pub(super) fn read(bytes: &[u8]) -> Result<Pem, Problem> {
-        let text = decode_text(bytes);
+        let text = String::from_utf8_lossy(bytes);
         let mut blocks = Vec::new();
-        let mut rest = text.as_str();
+        let mut rest = &*text;
         while let Some((_, after)) = rest.split_once(BEGIN) {
             let (label, after) = after.split_once(DASHES).ok_or(CORRUPT)?;
             let (body, after) =
@@ -122,24 +122,11 @@ pub fn holds_private_key(text: &str) -> bool {
     text.contains("PRIVATE KEY-----")
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte-order mark as Windows writes it. Invalid bytes are replaced; they
-/// cannot belong to a block.
-fn decode_text(bytes: &[u8]) -> String {
-    let utf16 = |of: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes[2..].chunks_exact(2).map(|pair| of([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    }
-}
-
 /// Explains why no block was found.
 fn explain_missing_block(bytes: &[u8], text: &str) -> Problem {
     match bytes {
         [] => "it is empty",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is in UTF-16: save it as UTF-8",
         // An ASN.1 SEQUENCE with a long-form length, which is how a DER certificate or key starts.
         [0x30, 0x81 | 0x82, ..] => "it is in binary (DER) format: convert it to PEM with `openssl`",
         _ if text.trim_start().starts_with(BEGIN_IN_BASE64) => {
@@ -156,9 +143,6 @@ mod tests {
 
     /// Variants of a text as editors, shells and secret stores produce them.
     fn mangled(text: &str) -> Vec<(&'static str, Vec<u8>)> {
-        let utf16 = |mark: [u8; 2], of: fn(u16) -> [u8; 2]| {
-            mark.into_iter().chain(text.encode_utf16().flat_map(of)).collect::<Vec<u8>>()
-        };
         let with = |from: &str, to: &str| text.replace(from, to).into_bytes();
         vec![
             ("as it was", text.into()),
@@ -175,8 +159,6 @@ mod tests {
             ("blanks in front", format!(" \t\n{text}").into()),
             ("quoted", format!("\"{}\"", text.replace('\n', "\\n")).into()),
             ("quoted lines", with("\n", "'\n'")),
-            ("UTF-16, little end first", utf16([0xff, 0xfe], u16::to_le_bytes)),
-            ("UTF-16, big end first", utf16([0xfe, 0xff], u16::to_be_bytes)),
         ]
     }
 
@@ -208,6 +190,7 @@ mod tests {
             (key(b""), "empty"),
             (key(b"hello"), "not in PEM format"),
             (key(&der), "DER"),
+            (key(b"\xff\xfe-\0-\0"), "UTF-16"),
             (key(b"LS0tLS1CRUdJTiBQUklWQVRF"), "base64 -d"),
             (key(&issued.key.as_bytes()[..100]), "truncated"),
             (key(issued.key.replace("END P", "END Q").as_bytes()), "corrupt"),

@@ -122,7 +122,7 @@ impl CertArgs {
             CertCommand::Secret => {
                 let mut key = [0; 32];
                 getrandom::fill(&mut key).map_err(Failure::failed)?;
-                output::line(&key.map(|byte| format!("{byte:02x}")).concat());
+                output::line(&data_encoding::HEXLOWER.encode(&key));
             }
             CertCommand::Client { authority, name, access, out, days } => {
                 let issued = load(&authority, days)?

@@ -333,9 +333,7 @@ pub(super) struct TemporaryDirectory(PathBuf);
 impl TemporaryDirectory {
     /// Creates a directory whose name begins with `prefix`.
     pub(super) fn new(prefix: &str) -> Result<TemporaryDirectory, Failure> {
-        let mut random = [0; 8];
-        getrandom::fill(&mut random).map_err(Failure::failed)?;
-        let name = random.iter().fold(format!("{prefix}-"), |name, byte| format!("{name}{byte:02x}"));
+        let name = format!("{prefix}-{:016x}", getrandom::u64().map_err(Failure::failed)?);
         let path = std::env::temp_dir().join(name);
         std::fs::create_dir(&path)
             .map_err(|error| Failure::Failed(format!("{}: {error}", path.display())))?;

@@ -37,8 +37,7 @@ fn parse(text: &str) -> Result<Vec<Option<ClusterSecret>>, String> {
 }
 
 fn key_of(line: &str) -> Option<[u8; 32]> {
-    let digits: Vec<u32> = line.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-    (digits.len() == 64).then(|| std::array::from_fn(|at| (16 * digits[2 * at] + digits[2 * at + 1]) as u8))
+    data_encoding::HEXLOWER_PERMISSIVE.decode(line.as_bytes()).ok()?.try_into().ok()
 }
 
 #[cfg(test)]
