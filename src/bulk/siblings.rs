@@ -36,8 +36,10 @@ pub(crate) async fn store(
     // The nodes would notice only after the first write has replaced the key's values.
     let bytes = items.iter().map(Item::size).sum::<usize>() as u64;
     if writes.len() > 1 && bytes > Limits::RECORD_BYTES_MAX_CEILING {
-        let message =
-            format!("its values have {bytes} bytes in all, more than record_bytes_max; merge them first");
+        let message = format!(
+            "its values have {bytes} bytes in all, more than record_bytes_max, so none was stored; merge the values \
+             from the file, and set the key"
+        );
         return Err(Problem::new(Code::RecordTooLarge, message));
     }
     for (done, put) in writes.into_iter().enumerate() {
