@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
+use starling_transport::small_file;
 use starling_transport::{Role, Scope};
 
 /// Makes tokens recognisable, for example to secret scanners.
@@ -64,7 +65,7 @@ pub struct Tokens(BTreeMap<String, (String, Grant)>);
 impl Tokens {
     /// Loads a token file. Errors never quote its contents.
     pub fn load(path: &Path) -> Result<Tokens, String> {
-        let parsed = std::fs::read_to_string(path)
+        let parsed = small_file::read_to_string(path)
             .map_err(|error| error.to_string())
             .and_then(|text| Tokens::parse(&text));
         parsed.map_err(|why| format!("cannot load the token file {}: {why}", path.display()))

@@ -24,6 +24,7 @@ use starling_store::DiskOptions;
 use starling_transport::Identity;
 use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::pem::holds_private_key;
+use starling_transport::small_file;
 use thiserror::Error;
 
 pub use self::tables::*;
@@ -253,8 +254,8 @@ pub enum ConfigError {
 
 /// Reads a TOML file.
 pub fn load_toml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
-    let text =
-        std::fs::read_to_string(path).map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
+    let text = small_file::read_to_string(path)
+        .map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
     if holds_private_key(&text) {
         // The TOML parser's errors quote the offending line, which would leak the key.
         let error = std::io::Error::other(

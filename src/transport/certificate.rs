@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -142,7 +141,7 @@ impl Source {
                 problem: KEY_AS_FILE_NAME.to_owned(),
             });
         }
-        let text = fs::read(path).map_err(|source| CredentialsError::Unreadable {
+        let text = crate::small_file::read(path).map_err(|source| CredentialsError::Unreadable {
             role,
             path: path.to_owned(),
             source,
@@ -338,7 +337,7 @@ mod tests {
 
     fn write(dir: &Path, name: &str, text: &str) -> PathBuf {
         let path = dir.join(name);
-        fs::write(&path, text).unwrap();
+        std::fs::write(&path, text).unwrap();
         path
     }
 

@@ -40,6 +40,7 @@ pub mod pem;
 pub mod reservation;
 pub mod runtime;
 pub mod scope;
+pub mod small_file;
 mod socket;
 pub mod tls;
 mod trust;

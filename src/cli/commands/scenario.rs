@@ -9,6 +9,7 @@ use starling_lab::scenario::run_scenario;
 use starling_scenario::{Outcome, Scenario, decode};
 use starling_sim::Recording;
 use starling_text::to_line;
+use starling_transport::small_file;
 
 use crate::failure::{CommandResult, Failure};
 use crate::output;
@@ -26,7 +27,7 @@ struct OutcomeJson {
 /// Parses the scenario in a file.
 pub(crate) fn read(file: &Path) -> Result<Scenario, Failure> {
     let named = |why: &dyn std::fmt::Display| Failure::Failed(format!("{}: {why}", file.display()));
-    let bytes = std::fs::read(file).map_err(|error| named(&error))?;
+    let bytes = small_file::read(file).map_err(|error| named(&error))?;
     let text = decode(bytes).map_err(|error| named(&error))?;
     Scenario::parse(&text).map_err(|error| named(&error))
 }

@@ -8,6 +8,7 @@ use starling_bulk::files;
 use starling_client::{Cursor, ReadError, Reading, WatchEvent};
 use starling_http::json::EventJson;
 use starling_text::{self as text, to_line};
+use starling_transport::small_file;
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::local_path::local_path;
@@ -99,7 +100,7 @@ impl WatchArgs {
 
 /// Reads the saved cursor. Returns `None` if the file is missing or empty.
 fn read_cursor(file: &Path) -> Result<Option<Cursor>, Failure> {
-    match std::fs::read_to_string(file) {
+    match small_file::read_to_string(file) {
         Ok(text) if text.trim().is_empty() => Ok(None),
         Ok(text) => text.parse().map(Some).map_err(|_| {
             Failure::Failed(format!(

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use starling_core::causality::ClusterSecret;
+use starling_transport::small_file;
 
 /// The word that refers to the secret generated at bootstrap.
 pub(super) const BOOTSTRAP: &str = "founding";
@@ -15,7 +16,7 @@ const SECRETS_MAX: usize = 8;
 /// Reads the file. Errors never include its contents.
 pub fn load(path: &Path) -> Result<Vec<Option<ClusterSecret>>, String> {
     let parsed =
-        std::fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| parse(&text));
+        small_file::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| parse(&text));
     parsed.map_err(|why| format!("cannot use the secrets file {}: {why}", path.display()))
 }
 

@@ -30,6 +30,21 @@ fn unknown_setting_error_lists_the_known_ones() {
 }
 
 #[test]
+fn endless_file_is_refused_wherever_a_small_one_is_expected() {
+    let place = Place::new();
+    let (_node, address) = place.lone_node();
+    for command in [
+        "sim --scenario /dev/zero",
+        "node --config /dev/zero",
+        "token list --file /dev/zero",
+        &format!("watch --cursor-file /dev/zero --connect {address}"),
+        &format!("get k --ca /dev/zero --cert /dev/zero --key /dev/zero --connect {address}"),
+    ] {
+        place.run(&Vec::from_iter(command.split(' '))).failed(1, "exceeds the limit of 16 MiB");
+    }
+}
+
+#[test]
 fn invalid_settings_fail_before_the_node_starts() {
     let place = Place::new();
     let data = place.text("data");
