@@ -31,6 +31,9 @@ const NAMED_SKIPS_MAX: u64 = 20;
 const EXPIRY_TOLERANCE_MS: u64 = 1_000;
 
 const TOO_LARGE: &str = "the value is too large";
+const FIELD_TTLS: &str = "the hash has fields with a TTL (--drop-field-ttls copies them as permanent fields)";
+const NO_HPTTL: &str =
+    "the server refused HPTTL, so fields may have a TTL (allow it, or pass --drop-field-ttls)";
 
 pub struct Import<'a> {
     pub client: &'a Client,
@@ -38,6 +41,8 @@ pub struct Import<'a> {
     pub prefix: Bytes,
     /// How long to keep retrying a write.
     pub patience: Duration,
+    /// Whether to copy hashes whose fields have TTLs, which the gateway does not support.
+    pub drops_field_ttls: bool,
     /// Receives warnings.
     pub note: &'a dyn Fn(&str),
     /// Receives a description of the progress.
@@ -196,16 +201,32 @@ impl Run<'_> {
         let commands =
             |(name, kind): &(Bytes, Type)| [read_command(name, *kind), ("PTTL", vec![name.clone()])];
         self.source.send(keys.iter().flat_map(commands))?;
-        let mut copies = Vec::new();
+        let mut replies = Vec::new();
         for (name, kind) in keys {
-            let (contents, ttl) = (self.source.receive()?, self.source.receive()?);
+            replies.push((name, kind, self.source.receive()?, self.source.receive()?));
+        }
+        let is_checked = |kind, contents: &Reply| {
+            kind == Type::Hash && !self.import.drops_field_ttls && fields(contents).next().is_some()
+        };
+        let hashes = replies.iter().filter(|(_, kind, contents, _)| is_checked(*kind, contents));
+        self.source.send(hashes.map(|(name, _, contents, _)| {
+            let start = [name.clone(), "FIELDS".into(), fields(contents).count().to_string().into()];
+            ("HPTTL", start.into_iter().chain(fields(contents)).collect())
+        }))?;
+        let mut copies = Vec::new();
+        for (name, kind, contents, ttl) in replies {
+            let contents = if is_checked(kind, &contents) {
+                permanent_fields(contents, self.source.receive()?)
+            } else {
+                Ok(contents)
+            };
             let expires = match ttl {
                 Reply::Integer(-1) => Ok(None),
                 Reply::Integer(millis @ 0..) => Ok(Some(now.plus(Duration::from_millis(millis as u64)))),
                 Reply::Integer(_) => Err(Outcome::Vanished),
                 other => Err(failure(other)),
             };
-            match expires.and_then(|expires| Ok((encode(kind, contents)?, expires))) {
+            match expires.and_then(|expires| Ok((encode(kind, contents?)?, expires))) {
                 Ok((stored, expires)) => copies.push(Copy { name, stored, expires }),
                 Err(outcome) => self.count(&name, outcome),
             }
@@ -291,6 +312,34 @@ fn read_command(name: &Bytes, kind: Type) -> (&'static str, Vec<Bytes>) {
         Type::SortedSet => ("ZRANGE", &["0", "-1", "WITHSCORES"]),
     };
     (command, [name.clone()].into_iter().chain(options.iter().copied().map(Bytes::from)).collect())
+}
+
+/// The names in a reply to `HGETALL`.
+fn fields(hash: &Reply) -> impl Iterator<Item = Bytes> {
+    let items = if let Reply::Array(items) = hash { &items[..] } else { &[] };
+    items
+        .iter()
+        .step_by(2)
+        .filter_map(|item| if let Reply::Bulk(name) = item { Some(name.clone()) } else { None })
+}
+
+/// Checks a reply to `HGETALL` against the reply to `HPTTL` for its fields.
+fn permanent_fields(hash: Reply, ttls: Reply) -> Result<Reply, Outcome> {
+    match (hash, ttls) {
+        // Servers before Redis 7.4 and Valkey 9 have neither the command nor such TTLs.
+        (hash, Reply::Error(error)) if error.0.contains("unknown command") => Ok(hash),
+        (_, Reply::Error(error)) if error.code() == "NOPERM" => Err(Outcome::Skipped(NO_HPTTL.to_owned())),
+        (_, Reply::Array(ttls)) if ttls.iter().any(|ttl| matches!(ttl, Reply::Integer(0..))) => {
+            Err(Outcome::Skipped(FIELD_TTLS.to_owned()))
+        }
+        (Reply::Array(mut hash), Reply::Array(ttls)) => {
+            // -2 means that the field has expired or was deleted meanwhile.
+            let mut is_kept = ttls.iter().flat_map(|ttl| [matches!(ttl, Reply::Integer(-1)); 2]);
+            hash.retain(|_| is_kept.next().unwrap_or(false));
+            Ok(Reply::Array(hash))
+        }
+        (_, other) => Err(failure(other)),
+    }
 }
 
 /// Converts the reply to a [`read_command`] to the stored format.

@@ -18,8 +18,8 @@ impl Survey {
         let mut survey = Survey::default();
         let Reply::Bulk(info) = info else {
             survey.warn(
-                "the server refused INFO, so the import cannot detect other databases or shards, a stale replica, or \
-                 hash fields with a TTL; allow the user +info",
+                "the server refused INFO, so the import cannot detect other databases or shards, or a stale replica; \
+                 allow the user +info",
             );
             return Ok(survey);
         };
@@ -61,12 +61,6 @@ impl Survey {
         let count = |name| counts.split(',').find_map(|count| count.strip_prefix(name)?.parse::<u64>().ok());
         if is_imported {
             self.keys = count("keys=");
-            // Redis and Valkey name this count differently.
-            if let Some(hashes @ 1..) = count("subexpiry=").or(count("keys_with_volatile_items=")) {
-                self.warn(format!(
-                    "{hashes} hashes have fields with a TTL; the copies of those fields never expire"
-                ));
-            }
         } else if let Some(keys @ 1..) = count("keys=") {
             self.warn(format!(
                 "database {number} has {keys} keys too; to import them, end the URL in /{number}"
@@ -84,13 +78,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_and_the_field_ttls_of_the_imported_database_cause_warnings() {
+    fn replicas_shards_and_other_databases_cause_warnings() {
         let warnings = |info: &str| Survey::of(&Reply::text(info), 0).unwrap().warnings;
         assert!(warnings("role:master\r\ncluster_enabled:0\r\ndb0:keys=5,subexpiry=0\r\n").is_empty());
         for (info, expected) in [
             ("master_link_status:up\r\nmaster_last_io_seconds_ago:9\r\n", "may be stale"),
             ("redis_mode:cluster\r\ncluster_enabled:1\r\n", "one shard"),
-            ("db0:keys=5,expires=0,avg_ttl=0,subexpiry=2\r\n", "2 hashes"),
             ("db1:keys=5,expires=0,avg_ttl=0,subexpiry=2\r\n", "database 1 has 5 keys"),
         ] {
             assert!(matches!(&warnings(info)[..], [only] if only.contains(expected)), "{info}");

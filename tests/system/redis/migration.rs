@@ -61,6 +61,7 @@ fn keys_of_every_type_survive_the_round_trip() {
     lab.run(&["import", &url.replace(":p%40ss@", "")]).failed(1, "put the password in the URL");
     lab.run(&["import", &url.replace("p%40ss", "wrong")]).failed(1, "WRONGPASS");
     lab.run(&["import", &url, "--trim"]).failed(2, "do not apply");
+    lab.run(&["import", &url, "--source-sni", "db"]).failed(2, "need rediss://");
     let ran = lab.run(&["import", &url, "--prefix", "app/"]).failed(1, "skipped \"stream\": the type stream");
     assert!(ran.out.starts_with("610 keys, 607 written, 0 unchanged"), "{}", ran.out);
     assert!(ran.out.contains("2 skipped because the value is too large"), "{}", ran.out);
@@ -113,9 +114,14 @@ fn import_that_may_miss_data_says_so() {
     let (Some(valkey), Some(primary)) = (Valkey::start(), Valkey::start()) else { return };
     let (lab, mut source) = (TestLab::start(1), valkey.connect());
     let import = |user: &str| lab.run(&["import", &format!("redis://{user}127.0.0.1:{}", valkey.port)]);
-    source.check("HSET h f v; HEXPIRE h 600 FIELDS 1 f; ACL SETUSER app on >pw ~* +@read", "+OK");
-    assert!(import("").ok().err.contains("1 hashes have fields with a TTL"));
-    assert!(import("app:pw@").ok().err.contains("refused INFO"));
+    source.check("HSET h f v g w; HSET plain f v; HEXPIRE h 600 FIELDS 1 f", "*[:1]");
+    source.check("ACL SETUSER app on >pw ~* +@read; ACL SETUSER strict on >pw ~* +@read -hpttl", "+OK");
+    import("").failed(1, "skipped \"h\": the hash has fields with a TTL (--drop-field-ttls");
+    import("app:pw@").failed(1, "fields with a TTL").failed(1, "refused INFO");
+    import("strict:pw@").failed(1, "skipped \"plain\": the server refused HPTTL");
+    assert_eq!(lab.run(&["list"]).ok().out, "plain\n");
+    lab.run(&["import", &format!("redis://127.0.0.1:{}", valkey.port), "--drop-field-ttls"]).ok();
+    assert_eq!(lab.run(&["list"]).ok().out, "h\nplain\n");
     primary.connect().check("CONFIG SET repl-diskless-sync-delay 0", "+OK");
     source.check(&format!("REPLICAOF 127.0.0.1 {}", primary.port), "+OK");
     eventually("the replica is in sync", || source.run("INFO").text().contains("master_link_status:up"));
@@ -171,8 +177,10 @@ fn import_over_tls_verifies_the_server() {
     lab.run(&["import", &url.replace("rediss", "redis")]).failed(1, "use rediss://");
     let with_ca = ["import", &url, "--source-ca", &place.text("ca")];
     lab.run(&[&with_ca[..], &["--source-sni", "other"]].concat()).failed(1, "not valid for name");
+    // This source has no `HPTTL`, like Redis before 7.4.
+    source.connect().check("HSET hash f v", ":1");
     lab.run(&with_ca).ok();
-    assert_eq!(lab.run(&["list"]).ok().out, "ready\nset\n");
+    assert_eq!(lab.run(&["list"]).ok().out, "hash\nready\nset\n");
 }
 
 #[test]

@@ -32,6 +32,9 @@ pub(super) struct RedisArgs {
     /// Do not verify a rediss:// server, so anyone on the path can read the password and change the data
     #[arg(long)]
     source_insecure: bool,
+    /// Copy hashes whose fields have their own TTLs. The copies of those fields never expire
+    #[arg(long)]
+    drop_field_ttls: bool,
 }
 
 impl RedisArgs {
@@ -46,10 +49,11 @@ impl RedisArgs {
         let mut url: Url = url.parse().map_err(Failure::Usage)?;
         let from_environment = std::env::var_os("REDISCLI_AUTH").filter(|password| !password.is_empty());
         url.password = url.password.or(from_environment.map(|password| password.into_vec().into()));
-        if !url.has_tls && self != RedisArgs::default() {
-            eprintln!(
-                "warning: the --source options have no effect, because redis:// does not use TLS; use rediss://"
-            );
+        if !url.has_tls
+            && self != (RedisArgs { drop_field_ttls: self.drop_field_ttls, ..RedisArgs::default() })
+        {
+            let why = "the --source options need rediss://; redis:// would send the password and the data without TLS";
+            return Err(Failure::Usage(why.to_owned()));
         }
         let tls = TlsOptions {
             ca: self.source_ca,
@@ -64,6 +68,7 @@ impl RedisArgs {
             client: session.client(),
             prefix: prefix.into(),
             patience,
+            drops_field_ttls: self.drop_field_ttls,
             note: &|line| progress.note(line),
             status: &|text| progress.status(text),
         };
