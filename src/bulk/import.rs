@@ -6,9 +6,11 @@
 //! therefore creates no siblings of its own, and is idempotent: it can be repeated after any failure.
 //! `--resume` only saves the time of re-reading records that were already loaded.
 //!
-//! The pipeline: `source` opens, decompresses and decodes the file, `window` buffers the text, `layout`
-//! detects its format, `records` splits it into records, `parse` parses them, and `queue` hands them to
-//! the workers. `bulk` inserts new keys, and `load` writes the rest. `dry_run` stops after the parser.
+//! The pipeline: `source` decompresses and decodes the file, `window` buffers the text, `layout` chooses the
+//! parser (`table` or `json`), `records` checks each record, and `queue` hands it to the workers. `bulk`
+//! inserts new keys, and `load` writes the rest. `dry_run` stops after the checks.
+//!
+//! A record that would be stored differently from what the file means is refused, unless a flag accepts it.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -23,36 +25,34 @@ use starling_client::{Client, Level};
 
 mod bulk;
 mod dry_run;
+mod json;
 mod layout;
 mod load;
 mod low_water_mark;
+mod options;
 mod other_tools;
-mod parse;
 mod queue;
+mod record;
 mod records;
+mod repeats;
 mod report;
 mod resume;
-mod rows;
 mod source;
 mod table;
-mod warnings;
+#[cfg(test)]
+mod tests;
 mod window;
-mod zstd_frames;
 
 use bulk::BulkWorker;
-pub use dry_run::SampleRecord;
-pub use layout::{Format, LayoutOptions};
 use load::{Event, Finished, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
+pub use options::{Columns, Compression, Encoding, Format, Options};
 use queue::JobQueue;
+pub use record::KeyValue;
 use records::Records;
 use report::Report;
 pub use report::Summary;
-use resume::{Identity, PreviousImport};
-pub use source::Encoding;
-use source::Source;
-pub use table::Columns;
-use window::Window;
+use source::InterruptibleFile;
 
 use crate::{Error, Progress};
 
@@ -70,11 +70,7 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Importer {
     /// The input file, or `-` for standard input.
     pub file: PathBuf,
-    pub layout: LayoutOptions,
-    /// Whether keys and values in tables are base64.
-    pub base64: bool,
-    /// Prepended to every key.
-    pub prefix: String,
+    pub options: Options,
     /// The maximum number of records in flight, if not the default.
     pub in_flight: Option<u16>,
     pub w: Level,
@@ -88,33 +84,17 @@ pub struct Importer {
 
 impl Importer {
     /// Opens the file and skips its header. Assumptions about the format are reported through `say`.
-    pub fn open(&self, say: &mut dyn FnMut(String)) -> Result<Input, Error> {
+    pub fn open(&self, say: &dyn Fn(&str)) -> Result<Input, Error> {
         let path = &self.file;
         if self.resume.is_some()
             && (path == Path::new("-") || path.metadata().is_ok_and(|data| !data.is_file()))
         {
             return Err(Error::Usage("an import from standard input or a pipe cannot be resumed".to_owned()));
         }
-        let source = Source::open(path, self.layout.encoding, &self.interrupted)?;
-        let mut window = Window::new(source.text);
-        let name =
-            if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
-        let layout = layout::detect(&mut window, &self.layout, &name, say)?;
-        if self.base64 && layout.is_json() {
-            say(format!(
-                r#"--base64 has no effect, because {name} is JSON; write binary data as {{"base64":"..."}}"#
-            ));
-        }
-        if self.layout.encoding.is_some_and(|given| given != source.encoding) {
-            let marked = source.encoding.name();
-            say(format!(
-                "--encoding has no effect, because {name} starts with the byte-order mark of {marked}"
-            ));
-        }
-        let mut records = Records::new(window, layout, source.encoding, self.base64, self.layout.trim);
-        records.prefix.clone_from(&self.prefix);
-        records.keeps_trailing_tabs = self.layout.format == Some(Format::Tsv);
-        Ok(Input { records, length: source.length, read: source.read })
+        let file =
+            InterruptibleFile::open(path, &self.interrupted).map_err(|error| unreadable(path, &error))?;
+        let (length, read) = (file.length, Rc::clone(&file.read));
+        Ok(Input { records: Records::open(file, path, &self.options, say)?, length, read })
     }
 
     /// Loads the records of `input`, which came from [`open`](Importer::open).
@@ -130,7 +110,7 @@ impl Importer {
         drop(sender);
         let mut import = Import {
             events,
-            mark: LowWaterMark::new(input.records.text_position()),
+            mark: LowWaterMark::new(input.records.position),
             report: Report::new(progress, now),
             stall: StallDetector::new(now),
             resume,
@@ -147,32 +127,31 @@ impl Importer {
         Ok(import.finish())
     }
 
-    /// Skips ahead to where an earlier import of the same file stopped. Returns the identity under which to
-    /// save progress.
+    /// Skips ahead to where an earlier import of the same file stopped. Returns the ID of the cluster.
     fn resume(
         &self,
         path: &Path,
         input: &mut Input,
         client: &Client,
         progress: &dyn Progress,
-    ) -> Result<Identity, Error> {
+    ) -> Result<String, Error> {
         let topology = block_on(client.topology()).map_err(Error::failed)?;
         let cluster = topology.cluster.map(|cluster| cluster.to_string()).unwrap_or_default();
-        let identity = Identity { cluster, reading: input.records.reading() };
-        let why_unused = match resume::load(path, &identity)? {
-            PreviousImport::None => return Ok(identity),
-            PreviousImport::Unusable(why) => why,
-            PreviousImport::Reached(place) => {
-                if input.records.skip_to(&place).map_err(|error| unreadable(&self.file, &error))? {
+        let why_unused = match resume::load(path)? {
+            None => return Ok(cluster),
+            Some(saved) if saved.cluster != cluster => "it belongs to an import into a different cluster",
+            Some(saved) => {
+                if input.records.skip_to(saved.loaded).map_err(|error| unreadable(&self.file, &error))? {
                     progress.note(&format!("resuming at line {}", input.records.line()));
-                    return Ok(identity);
+                    return Ok(cluster);
                 }
-                *input = self.open(&mut |_| {})?;
-                "it belongs to a different input file, or the part already imported has changed"
+                *input = self.open(&|_| {})?;
+                "it belongs to a different input file or to different format options, or the part already imported \
+                 has changed"
             }
         };
         progress.note(&format!("ignoring {}: {why_unused}. Importing from the beginning", path.display()));
-        Ok(identity)
+        Ok(cluster)
     }
 
     fn start_workers(
@@ -212,8 +191,12 @@ impl Importer {
     }
 }
 
+fn name_of(file: &Path) -> String {
+    if file == Path::new("-") { "standard input".to_owned() } else { file.display().to_string() }
+}
+
 fn unreadable(file: &Path, error: &std::io::Error) -> Error {
-    Error::Failed(format!("cannot read {}: {error}", file.display()))
+    Error::Failed(format!("cannot read {}: {error}", name_of(file)))
 }
 
 /// The opened file.
@@ -231,8 +214,8 @@ struct Import<'a> {
     mark: LowWaterMark,
     report: Report<'a>,
     stall: StallDetector,
-    /// The `--resume` file, and the identity of this import to record in it.
-    resume: Option<(PathBuf, Identity)>,
+    /// The `--resume` file, and the ID of the cluster.
+    resume: Option<(PathBuf, String)>,
     /// As in [`Input`].
     read: Rc<Cell<u64>>,
     length: u64,
@@ -250,19 +233,18 @@ impl Import<'_> {
     /// Reads the records and hands them to the workers, until the file ends or the import is stopped.
     fn read_all(&mut self, records: &mut Records, queue: &Mutex<JobQueue>, file: &Path) {
         while self.stop_deadline.is_none() {
-            let item = match records.next() {
+            let item = match records.next(&|line| self.report.print(line)) {
                 Ok(Some(item)) => item,
-                Ok(None) if !records.is_unparsable => return,
+                Ok(None) if !records.has_failed => return,
                 Ok(None) => break,
                 Err(error) => {
                     if !self.interrupted.load(Ordering::Relaxed) {
-                        self.report.print(&format!("cannot read the rest of {}: {error}", file.display()));
+                        self.report.print(&format!("cannot read the rest of {}: {error}", name_of(file)));
                     }
                     break;
                 }
             };
-            records.warnings.pending.drain(..).for_each(|warning| self.report.print(&warning));
-            let position = self.mark.begin(records.text_position());
+            let position = self.mark.begin(records.position);
             if item.is_unterminated {
                 // The last line has no line feed, so it may become a different record if the file grows. A
                 // resumed import must read it again.
@@ -270,9 +252,9 @@ impl Import<'_> {
             }
             match item.result {
                 Ok(pair) => self.queue_job(queue, Job { pair, line: item.line, position, doubt: None }),
-                Err(malformed) => {
+                Err(fault) => {
                     self.mark.fail(position);
-                    self.report.report_malformed(&malformed);
+                    self.report.report_fault(item.line, item.column, &fault);
                 }
             }
             while let Ok(event) = self.events.try_recv() {
@@ -284,14 +266,10 @@ impl Import<'_> {
         // An import that was stopped after its last record is still complete, so check whether any record is
         // left. Check only if the whole file has been read, because on a pipe the check could block.
         let is_read = self.length > 0 && self.read.get() >= self.length;
-        if self.stop_deadline.is_some()
-            && is_read
-            && !records.is_unparsable
-            && matches!(records.next(), Ok(None))
-        {
-            return;
+        let may_be_complete = self.stop_deadline.is_some() && is_read && !records.has_failed;
+        if !(may_be_complete && matches!(records.next(&|_| {}), Ok(None))) {
+            self.report.summary.stopped_at_line = Some(line);
         }
-        self.report.summary.stopped_at_line = Some(line);
     }
 
     /// Queues a record for the workers, waiting for room if necessary.
@@ -367,8 +345,8 @@ impl Import<'_> {
 
     /// Saves progress to the `--resume` file, if there is one.
     fn save(&mut self) {
-        if let Some((path, identity)) = &self.resume
-            && let Err(error) = resume::save(path, self.mark.done(), identity)
+        if let Some((path, cluster)) = &self.resume
+            && let Err(error) = resume::save(path, cluster, self.mark.done())
         {
             self.report.print(&format!(
                 "cannot save progress to {}, so this import cannot be resumed from here: {error}",
@@ -383,55 +361,5 @@ impl Import<'_> {
         // Records that are still in flight may or may not have been written.
         self.report.count_not_loaded(self.mark.in_flight());
         self.report.finish(Instant::now())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Silent;
-
-    impl Progress for Silent {
-        fn note(&self, _: &str) {}
-        fn status(&self, _: String) {}
-    }
-
-    #[test]
-    fn import_stopped_after_the_last_record_is_complete() {
-        for (text, taken, stopped_at) in [
-            ("a\t1\nb\t2\n\n", 2, None),
-            ("a\t1\nb\t2\n", 1, Some(2)),
-            ("[{\"key\":\"a\",\"value\":\"1\"}\n]\n", 1, None),
-        ] {
-            let dir = tempfile::tempdir().unwrap();
-            let path = dir.path().join("file");
-            std::fs::write(&path, text).unwrap();
-            let interrupted = Arc::new(AtomicBool::new(false));
-            let source = Source::open(&path, None, &interrupted).unwrap();
-            let mut window = Window::new(source.text);
-            let layout = layout::detect(&mut window, &LayoutOptions::default(), "file", &mut |_| {}).unwrap();
-            let mut records = Records::new(window, layout, source.encoding, false, false);
-            for _ in 0..taken {
-                assert!(records.next().unwrap().unwrap().result.is_ok());
-            }
-            interrupted.store(true, Ordering::Relaxed);
-            let now = Instant::now();
-            let mut import = Import {
-                events: unbounded().1,
-                mark: LowWaterMark::new(records.text_position()),
-                report: Report::new(&Silent, now),
-                stall: StallDetector::new(now),
-                resume: None,
-                read: source.read,
-                length: source.length,
-                interrupted,
-                stopped: Arc::default(),
-                stop_deadline: Some(now),
-                ticked: now,
-            };
-            import.read_all(&mut records, &Mutex::new(JobQueue::new(1).0), &path);
-            assert_eq!(import.report.summary.stopped_at_line, stopped_at, "{text:?}");
-        }
     }
 }

@@ -291,9 +291,9 @@ fn import_reports_invalid_lines_and_repeating_it_changes_nothing() {
     lines.push(json!({"key": "p0", "value": "last"}).to_string());
     lines.push(json!({"key": "big", "value": "x".repeat(2 << 20)}).to_string());
     let file = place.write("packages.jsonl", lines.join("\n").as_bytes());
-    let import =
-        |more: &[&str]| place.run(&[&["import", &file, "--json", "--connect", &address], more].concat());
-    let first = import(&[]).failed(1, "line 8, column 2: ");
+    let flags = ["--json", "--ignore-extra", "--allow-repeated-keys", "--connect", &address];
+    let import = || place.run(&[&["import", &file][..], &flags].concat());
+    let first = import().failed(1, "line 8, column 2: ");
     assert!(first.err.contains("line 303: not loaded"), "{}", first.err);
     let summary = first.json();
     assert_eq!(
@@ -303,7 +303,7 @@ fn import_reports_invalid_lines_and_repeating_it_changes_nothing() {
     let get = |key: &str| place.run(&["get", key, "--json", "--connect", &address]).ok().json();
     assert_eq!((&get("p0")["values"], &get("p299")["values"]), (&json!(["last"]), &json!(["v299\n"])));
     let before = get("p5");
-    let second = import(&[]).failed(1, "line 8, column 2: ").json();
+    let second = import().failed(1, "line 8, column 2: ").json();
     // p0 is in the file twice: the first line restores the old value, which the last line replaces again.
     assert_eq!((&second["written"], &second["unchanged"]), (&json!(2), &json!(299)));
     assert_eq!(get("p5"), before);

@@ -1,4 +1,6 @@
-//! Tests `starling import` against a real node: file formats, malformed files, and imports that end early.
+//! Tests `starling import` against a real node: malformed files, refused records, and imports that end early.
+
+mod files;
 
 use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;
@@ -43,67 +45,18 @@ fn gzip(text: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "runs in .ci/full"]
-fn common_file_formats_are_detected() {
-    let test = ImportTest::new();
-    // Every file contains the key K with the value 12.50 and the key L with the value XL.
-    let two = "K\t12.50\r\nL\tXL\r\n";
-    let files: Vec<(&str, Vec<u8>, &[&str])> = vec![
-        ("mark.tsv", format!("\u{feff}{two}").into(), &[]),
-        ("joined.tsv", "\u{feff}K\t12.50\n\u{feff}L\tXL\n".into(), &[]),
-        ("unicode-text.txt", utf16(&format!("\u{feff}{two}"), u16::to_le_bytes), &[]),
-        ("big-endian.txt", utf16(&format!("\u{feff}{two}"), u16::to_be_bytes), &[]),
-        ("no-mark.txt", utf16(two, u16::to_le_bytes), &[]),
-        ("old-mac.txt", "K\t12.50\rL\tXL\r".into(), &[]),
-        ("heading.TSV", "Key\tValue\nK\t12.50\nL\tXL\n".into(), &[]),
-        ("title.txt", "Prices of today\n\nKEY\tVALUE\nK\t12.50\nL\tXL\n".into(), &[]),
-        ("order.tsv", "value\tnote\tkey\n12.50\t\tK\nXL\tx\tL\n".into(), &[]),
-        ("packed.tsv.gz", gzip(two.as_bytes()), &[]),
-        ("two-members", [gzip(b"K\t12.50\n"), gzip(b"L\tXL\n")].concat(), &[]),
-        ("zstd.tsv.zst", ruzstd::encoding::compress_to_vec(two.as_bytes(), ruzstd::encoding::CompressionLevel::Fastest), &[]),
-        ("comma.csv", "\u{feff}key,value\r\nK,12.50\r\nL,\"XL\"\r\n".into(), &[]),
-        ("semicolon.csv", "Prices;\r\n;\r\nKey;Value\r\n\"K\";12.50\r\nL;XL\r\n;\r\n".into(), &[]),
-        ("separator.csv", "sep=|\r\nkey|value\r\nK|12.50\r\nL|XL\r\n".into(), &[]),
-        ("comma.txt", "K,12.50\nL,XL\n".into(), &[]),
-        ("columns.csv", "id,size,amount\nK,x,12.50\nL,\"a,b\",XL\n".into(), &["--columns", "ID,amount"]),
-        ("numbers.csv", "x,K,12.50\nx,L,XL\n".into(), &["--columns", "2,3"]),
-        ("equals.env", "K=12.50\nL=XL\n".into(), &["--delimiter", "="]),
-        ("array.json", "[\n  {\n    \"key\": \"K\",\n    \"value\": \"12.50\"\n  },\n  {\"key\":\"L\",\"value\":\"XL\"}\n]".into(), &[]),
-        ("array", r#"[{"key":"K","value":"12.50"},{"key":"L","value":"XL"}]"#.into(), &[]),
-        ("pretty.json", "{\n  \"key\": \"K\",\n  \"value\": 12.50\n}\n{\n  \"key\": \"L\",\n  \"value\": \"XL\"\n}\n".into(), &[]),
-        ("capitals.jsonl", "{\"Key\":\"K\",\"Value\":12.50}\r\n{\"Key\":\"L\",\"Value\":\"XL\"}\r\n".into(), &[]),
-    ];
-    for (name, content, more) in files {
-        for key in ["K", "L"] {
-            test.place.run(&["delete", key, "--connect", &test.address]).ok();
-        }
-        let ran = test.import(name, &content, more).ok();
-        assert_eq!(ran.json()["written"], 2, "{name}: {ran:#?}");
-        assert_eq!((test.get("K"), test.get("L")), (json!(["12.50"]), json!(["XL"])), "{name}: {ran:#?}");
-    }
-    let latin = test.import("latin.csv", b"key;value\nstra\xdfe;M\xfcller\n", &["--encoding", "latin1"]).ok();
-    assert_eq!((latin.json()["written"].clone(), test.get("straße")), (json!(1), json!(["Müller"])));
-    let cells = "key,value\nletter,\"Dear \"\"Sir\"\",\nyours\"\n";
-    assert_eq!(test.import("cells.csv", cells.as_bytes(), &[]).ok().json()["written"], 1);
-    assert_eq!(test.get("letter"), json!(["Dear \"Sir\",\nyours"]));
-    let wrapped = "{\"key\":\"w\",\"value\":{\"base64\":\"SGVs\\nbG8=\\n\"}}\n";
-    test.import("wrapped.jsonl", wrapped.as_bytes(), &[]).ok();
-    assert_eq!(test.get("w"), json!(["Hello"]));
-}
-
-#[test]
 fn text_in_tab_separated_files_is_stored_unchanged() {
     let test = ImportTest::new();
     let ran = test.import("quotes.tsv", b"q\t\"a, b\"\nt\tx\ty\nc\t a;b,c \n", &[]).ok();
-    assert!(
-        ran.err.contains("line 1: quotes around keys and values") && ran.err.contains("--format csv"),
-        "{ran:#?}"
-    );
+    for warning in ["line 2: everything after the first tab", "line 3: white space around values"] {
+        assert!(ran.err.contains(warning), "{ran:#?}");
+    }
+    assert!(ran.err.contains("line 1: quotes around values") && ran.err.contains("--format csv"), "{ran:#?}");
     assert_eq!(
         (test.get("q"), test.get("t"), test.get("c")),
         (json!(["\"a, b\""]), json!(["x\ty"]), json!([" a;b,c "]))
     );
-    test.import("quotes.tsv", b"q\t\"a, b\"\n", &["--format", "csv"]).ok();
+    test.import("quotes.tsv", b"q\t\"a, b\"\n", &["--format", "csv", "--columns", "1,2"]).ok();
     assert_eq!(test.get("q"), json!(["a, b"]));
     test.import("bytes.tsv", b"raw\t\xff\xfe\n", &["--encoding", "binary"]).ok();
     assert_eq!(test.get("raw"), json!([{"base64": "//4="}]));
@@ -192,10 +145,13 @@ fn resumed_import_skips_only_loaded_records() {
     let encoded = test.import("s.tsv", b"s1\tone\n", &["--base64", "--resume", &progress]);
     assert!(encoded.err.contains("different format options"), "{encoded:#?}");
 
-    // Earlier releases stored only a position.
-    test.place.write("progress", b"7\n");
-    let old = test.import("t.tsv", b"t1\tone\nt2\ttwo\n", &resume).ok();
-    assert!(records(&old) == 2 && old.err.contains("Importing from the beginning"), "{old:#?}");
+    // The records before the resume position still count as earlier occurrences of their keys.
+    std::fs::remove_file(&progress).unwrap();
+    test.import("t.tsv", b"t1\tone\n", &resume).ok();
+    let repeated = test.import("t.tsv", b"t1\tone\nt1\ttwo\n", &resume).failed(1, "resuming at line 2");
+    assert_eq!((&repeated.json()["repeated"], test.get("t1")), (&json!(1), json!(["one"])));
+
+    test.import("t.tsv", b"t1\tone\n", &["--resume", "/dev/zero"]).failed(1, "would be overwritten");
     test.place.write("progress", b"my\tdata\n");
     test.import("t.tsv", b"t1\tone\n", &resume).failed(1, "would be overwritten");
     assert_eq!(std::fs::read(&progress).unwrap(), b"my\tdata\n");
@@ -289,7 +245,10 @@ fn new_keys_are_bulk_inserted_and_no_key_gets_a_sibling() {
     run(&["delete", "k3"]);
     let lines = String::from_iter((0..3_000).map(|number| format!("k{number}\tv\n"))) + "k0\tlast\n";
     // An idle node admits two batches of 1,024 records at a time.
-    let summary = test.import("many.tsv", lines.as_bytes(), &["--in-flight", "4096"]).ok().json();
+    let summary = test
+        .import("many.tsv", lines.as_bytes(), &["--in-flight", "4096", "--allow-repeated-keys"])
+        .ok()
+        .json();
     assert_eq!((&summary["written"], &summary["unchanged"]), (&json!(3_000), &json!(1)), "{summary}");
     let values = ["k0", "k1", "k2", "k3", "k2999"].map(|key| test.get(key));
     assert_eq!(values, ["last", "v", "v", "v", "v"].map(|value| json!([value])));
@@ -301,7 +260,7 @@ fn new_keys_are_bulk_inserted_and_no_key_gets_a_sibling() {
 }
 
 #[test]
-fn expiry_columns_are_used_and_other_columns_and_padding_are_reported() {
+fn expiry_columns_are_used() {
     let test = ImportTest::new();
     let stored = || test.place.run(&["export", "-", "--connect", &test.address]).ok().json_lines();
     for (name, content) in [
@@ -315,52 +274,48 @@ fn expiry_columns_are_used_and_other_columns_and_padding_are_reported() {
     }
     test.import("a.csv", b"key,value,expires_at_ms\nk,v,2030-01-01\n", &[])
         .failed(1, "line 2: `expires_at_ms` must");
-
-    for (name, content, options, warning) in [
-        ("b.csv", "key,value,ttl\nk,v,60\n", "", "the column \"ttl\" is ignored; only expires_at_ms"),
-        ("b.csv", "key,value,Value\nk,v,w\n", "", "the column \"Value\" is ignored"),
-        ("b.csv", "k,x,v\n", "--columns 1,3", "column 2 is ignored"),
-        ("b.csv", "Title\nlost,\nkey,value\nk,v\n", "", "above the header: \"lost\""),
-        ("b.csv", "key,value\nk,v\nkey,value\n", "", "line 3: this looks like a repeated header"),
-        (
-            "b.csv",
-            "key,value,expires_at_ms\nk,v,4102444800\n",
-            "",
-            "line 2: expires_at_ms is in the early 1970s",
-        ),
-        ("b.csv", "key,value\nk,v\nl, v\nm, v\n", "", "line 3: white space around values"),
-        ("b.csv", "key,value\nk\u{a0},v\n", "", "line 2: white space around keys"),
-        ("b.csv", "key,value\nk, \"v\"\n", "--trim", "line 2: quotes that follow white space"),
-        ("b.tsv", "k\tv\t60\n", "", "line 1: everything after the first tab"),
-        (
-            "b.json",
-            r#"[{"key":"k","value":"v","n":1},{"key":"l","value":"v","n":2}]"#,
-            "",
-            "the field \"n\" is ignored",
-        ),
-        ("b.json", r#"{"key":"k ","value":"v"}"#, "", "white space around keys"),
-    ] {
-        let ran = test.import(name, content.as_bytes(), &Vec::from_iter(options.split_whitespace())).ok();
-        assert_eq!(ran.err.matches(warning).count(), 1, "{content:?}: {ran:#?}");
-    }
-    assert_eq!(test.import("c.csv", b"key , value\n padded , a b \n", &["--trim"]).ok().err, "");
-    assert_eq!(test.get("padded"), json!(["a b"]));
-    test.import("c.csv", b"key,value\n ,v\n", &["--trim"]).failed(1, "the key is empty");
 }
 
 #[test]
-fn tab_separated_files_from_other_programs_and_json_values_are_read() {
+fn refused_records_are_not_stored() {
     let test = ImportTest::new();
-    let warned = test.import("header.tsv", b"Login\tName\na\tAda\n", &[]).ok().err;
-    assert!(warned.contains("If that row is a header, import it with --columns 'Login,Name'"), "{warned}");
-    test.import("quoted.tsv", b"\"key\"\t\"value\"\n\"b\"\t\"Ada\"\n", &[]).ok();
-    test.import("trailing.tsv", b"key\tvalue\t\nc\tAda\t\n", &[]).ok();
-    test.import("prefixed.csv", b"key,value\nd,Ada\n", &["--prefix", "users/"]).ok();
-    for key in ["a", "b", "c", "users/d"] {
-        assert_eq!(test.get(key), json!(["Ada"]), "{key}");
+    test.import("a.csv", b"key,value,ttl\ntoken,abc,60\n", &[]).failed(1, "Nothing was imported");
+    test.import("a.json", br#"{"key":"token","value":"abc","ttl":60}"#, &[]).failed(1, "--ignore-extra");
+    test.import("a.json", br#"[{"key":"token","flags":0,"value":"YWJj"}]"#, &[]).failed(1, "Consul");
+    assert_eq!(test.get("token"), json!([]));
+
+    let towns = b"town,region,people\nNeustadt,Hessen,9\nUlm,Schwaben,5\nNeustadt,Pfalz,53\nUlm,Donau,5\n";
+    let options = ["--columns", "town,people", "--allow-repeated-keys"];
+    let ran =
+        test.import("towns.csv", towns, &options[..2]).failed(1, "line 4: the key \"Neustadt\" is repeated");
+    assert_eq!((&ran.json()["repeated"], test.get("Neustadt")), (&json!(1), json!(["9"])));
+    test.import("towns.csv", towns, &options).ok();
+    assert_eq!(test.get("Neustadt"), json!(["53"]));
+}
+
+#[test]
+fn export_is_read_back_whole_without_any_flag() {
+    let test = ImportTest::new();
+    let run = |arguments: &[&str]| test.place.run(&[arguments, &["--connect", &test.address]].concat()).ok();
+    for words in [
+        &["cart", "100"][..],
+        &["cart", "200", "--ttl", "1h"],
+        &["cart", "\\N"],
+        &["key", "value"],
+        &["typed", r#"{"S":"x"}"#],
+        &[" padded", "\"\u{fffd}\""],
+        &["session", "web-1 4711 0123456789abcdef", "--ttl", "1h"],
+    ] {
+        run(&[&["put"], words].concat());
     }
-    test.import("objects.jsonl", br#"{"key":"e","value":{"name":"Ada"}}"#, &[]).ok();
-    assert_eq!(test.get("e"), json!([r#"{"name":"Ada"}"#]));
+    let exported = run(&["export", "-"]).out;
+    assert!(exported.contains(r#""values":["100","200","\\N"],"expires_at_ms":[null,"#), "{exported}");
+    let target = ImportTest::new();
+    target.import("old.tsv", b"cart\told\n", &[]).ok();
+    for written in [5, 0] {
+        assert_eq!(target.import("all.jsonl", exported.as_bytes(), &[]).ok().json()["written"], written);
+        assert_eq!(target.place.run(&["export", "-", "--connect", &target.address]).ok().out, exported);
+    }
 }
 
 #[test]
@@ -401,10 +356,10 @@ fn exports_of_other_stores_are_recognised_and_the_manuals_recipes_convert_them()
         .filter(|line| line.contains("| starling import -"));
     let files = ["consul.json", "etcd.json", "dynamodb.json", "cassandra.csv"];
     assert_eq!(recipes.clone().count(), files.len());
-    for (recipe, file) in recipes.zip(files) {
-        let warning = test.place.run(&["import", &format!("tests/golden/exports/{file}"), "--dry-run"]).err;
+    for (recipe, file) in recipes.clone().zip(files) {
         let advice = recipe.strip_prefix("jq").map_or("Cassandra", |rest| rest.split_once(file).unwrap().0);
-        assert!(warning.contains(advice), "{file}: {warning}");
+        let ran = test.place.run(&["import", &format!("tests/golden/exports/{file}"), "--dry-run"]);
+        ran.failed(1, advice);
 
         let recipe = recipe.replace("starling import", "\"$0\" import");
         let line = format!("cd tests/golden/exports && {recipe} --prefix {file}/ --connect {}", test.address);
@@ -415,13 +370,26 @@ fn exports_of_other_stores_are_recognised_and_the_manuals_recipes_convert_them()
             assert_eq!(test.get(&format!("{file}/{key}")), json!([value]), "{file}");
         }
     }
-}
 
-#[test]
-fn options_without_effect_cause_a_warning() {
-    let test = ImportTest::new();
-    let ran = test.import("a.json", br#"{"key":"k","value":"dg=="}"#, &["--base64"]).ok();
-    assert!(ran.err.contains("--base64 has no effect") && test.get("k") == json!(["dg=="]), "{}", ran.err);
-    let ran = test.import("a.tsv", "\u{feff}k\tv\n".as_bytes(), &["--encoding", "latin1"]).ok();
-    assert!(ran.err.contains("--encoding has no effect"), "{}", ran.err);
+    // Sort keys become part of the key, leased keys are left out, and Consul's flags are not lost.
+    let item =
+        |sort| format!(r#"{{"Item":{{"id":{{"S":"a"}},"sort":{{"N":"{sort}"}},"body":{{"S":"v"}}}}}}"#);
+    let inputs = [
+        (r#"[{"key":"a","flags":7,"value":"dg=="}]"#.to_owned(), 1, &[][..]),
+        (
+            r#"{"kvs":[{"key":"YQ==","value":"dg==","lease":7},{"key":"Yg==","value":"dg=="}]}"#.to_owned(),
+            0,
+            &["b"],
+        ),
+        (item(1) + &item(2), 0, &["a/1", "a/2"]),
+    ];
+    for ((recipe, file), (content, code, keys)) in recipes.zip(files).zip(inputs) {
+        let recipe = recipe.replace("starling import", "\"$0\" import");
+        let line = recipe.replace(file, &test.place.write(file, content.as_bytes())) + " --dry-run --json";
+        let shell = test.place.command_of("sh".as_ref(), &["-c", &line, env!("CARGO_BIN_EXE_starling")]);
+        let ran = Place::run_command(shell, "");
+        let lines = ran.json_lines();
+        let found = Vec::from_iter(lines.iter().filter_map(|line| line["key"].as_str()));
+        assert_eq!((ran.code, &found[..]), (Some(code), keys), "{ran:#?}");
+    }
 }

@@ -67,7 +67,7 @@ impl BulkWorker {
             let others = std::iter::from_fn(|| ready.try_recv().ok());
             for job in std::iter::once(first).chain(others).take(records_max) {
                 if job.pair.expires.is_some()
-                    || !job.pair.fields.is_empty()
+                    || !job.pair.items.is_empty()
                     || !is_insertable(&job.pair.key, &job.pair.value)
                 {
                     self.pass_on(job);

@@ -3,63 +3,46 @@
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
-use bytes::Bytes;
-use starling_core::causality::Item;
 use starling_core::config::Limits;
 
 use super::load::{Job, Loaded};
-use super::parse::KeyValue;
+use super::record::KeyValue;
 use super::report::Report;
 use super::{Importer, Input, Summary, TICK_INTERVAL, unreadable};
-use crate::leases::is_saved_lease;
+use crate::leases::is_marked;
 use crate::{Error, Progress};
 
 /// How many records a dry run shows.
 const SAMPLE_RECORDS: usize = 10;
 
-/// A record as it would be stored.
-pub struct SampleRecord {
-    pub line: u64,
-    pub key: Bytes,
-    pub value: Bytes,
-    /// The record's values if it is a map. `value` is then empty.
-    pub fields: Vec<Item>,
-    pub expires: Option<SystemTime>,
-}
-
 impl Importer {
-    /// Parses the whole input and reports every problem. Returns the first records that would be stored, and a
-    /// summary in which nothing counts as written.
+    /// Parses the whole input and reports every problem. Returns the first records that would be stored, with their
+    /// lines, and a summary in which nothing counts as written.
     pub fn dry_run(
         &self,
         mut input: Input,
         progress: &dyn Progress,
-    ) -> Result<(Vec<SampleRecord>, Summary), Error> {
+    ) -> Result<(Vec<(u64, KeyValue)>, Summary), Error> {
         let (records, mut ticked) = (&mut input.records, Instant::now());
         let (mut report, mut sample) = (Report::new(progress, ticked), Vec::new());
         let mut has_large_record = false;
-        while let Some(item) = records.next().map_err(|error| unreadable(&self.file, &error))? {
-            records.warnings.pending.drain(..).for_each(|warning| report.print(&warning));
+        while let Some(item) =
+            records.next(&|line| progress.note(line)).map_err(|error| unreadable(&self.file, &error))?
+        {
             let (line, now) = (item.line, Instant::now());
             match item.result {
-                Err(malformed) => report.report_malformed(&malformed),
+                Err(fault) => report.report_fault(line, item.column, &fault),
                 Ok(pair) => {
                     if !has_large_record && is_too_large(&pair) {
                         has_large_record = true;
-                        report.print(&format!(
-                            "line {line}: a cluster with the default size limits refuses this record"
-                        ));
+                        report.print(&format!("line {line}: the record exceeds the default size limits"));
                     }
                     let loaded = outcome(&pair);
                     if matches!(loaded, Loaded::Written) && sample.len() < SAMPLE_RECORDS {
-                        let KeyValue { key, value, expires, fields } = pair.clone();
-                        sample.push(SampleRecord { line, key, value, fields, expires });
+                        sample.push((line, pair.clone()));
                     }
-                    report.record_result(&Job { pair, line, position: 0, doubt: None }.finished(
-                        now,
-                        now,
-                        Ok(loaded),
-                    ));
+                    let job = Job { pair, line, position: 0, doubt: None };
+                    report.record_result(&job.finished(now, now, Ok(loaded)));
                 }
             }
             if now.duration_since(ticked) >= TICK_INTERVAL {
@@ -70,7 +53,7 @@ impl Importer {
                 break;
             }
         }
-        let has_stopped = records.is_unparsable || self.interrupted.load(Ordering::Relaxed);
+        let has_stopped = records.has_failed || self.interrupted.load(Ordering::Relaxed);
         let stopped_at_line = has_stopped.then(|| records.line());
         Ok((sample, Summary { written: 0, stopped_at_line, ..report.finish(Instant::now()) }))
     }
@@ -79,7 +62,7 @@ impl Importer {
 fn outcome(pair: &KeyValue) -> Loaded {
     if pair.expires.is_some_and(|at| at <= SystemTime::now()) {
         Loaded::Expired
-    } else if is_saved_lease(&pair.value, pair.expires.is_some()) {
+    } else if is_marked(&pair.value) {
         Loaded::Lease
     } else {
         Loaded::Written

@@ -1,287 +1,219 @@
-//! Detects the format of the input from its first lines, unless the user specifies it.
+//! Chooses the parser for the input, and finds a table's delimiter and columns.
 
-use std::ops::Range;
+use std::path::Path;
 
-use memchr::memchr;
-use serde::de::IgnoredAny;
+use csv::ByteRecord;
 
-use super::parse;
-use super::source::Encoding;
-use super::table::{Columns, Table, find_columns, guess_delimiter, has_quoted_rows};
-use super::window::{RECORD_BYTES_MAX, Window};
+use super::json::JsonParser;
+use super::options::{Columns, Encoding, Format, Options};
+use super::record::{excerpt, expiry_hint, is_expiry, without_padding};
+use super::records::Parser;
+use super::table::{Table, TableParser, csv_reader, is_filled};
+use super::window::Window;
+use super::{name_of, unreadable};
 use crate::Error;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    Tsv,
-    Csv,
-    /// JSON objects, one per line or in an array.
-    Jsonl,
-}
-
-impl Format {
-    /// The format that a file's name suggests, compressed or not.
-    fn of_name(name: &str) -> Option<Format> {
-        let name = name.to_ascii_lowercase();
-        let name = [".gz", ".zst"].iter().find_map(|packed| name.strip_suffix(packed)).unwrap_or(&name);
-        match name.rsplit_once('.')?.1 {
-            "json" | "jsonl" | "ndjson" => Some(Format::Jsonl),
-            "csv" => Some(Format::Csv),
-            "tsv" | "txt" | "tab" => Some(Format::Tsv),
-            _ => None,
-        }
-    }
-}
-
-/// The user's description of the input. Fields that are `None` are detected from the input.
-#[derive(Clone, Debug, Default)]
-pub struct LayoutOptions {
-    pub format: Option<Format>,
-    pub columns: Option<Columns>,
-    pub delimiter: Option<u8>,
-    pub encoding: Option<Encoding>,
-    /// Whether to remove white space around keys and values.
-    pub trim: bool,
-}
-
-/// The detected structure of the input.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Layout {
-    /// One key, tab and value per line. The first tab ends the key, so values may contain tabs.
-    Pairs,
-    /// Rows of cells.
-    Table(Table),
-    /// One JSON object per line.
-    ObjectLines,
-    /// JSON objects in an array or concatenated, each of which may span several lines.
-    Objects,
-}
-
-impl Layout {
-    pub(super) fn is_json(&self) -> bool {
-        matches!(self, Layout::ObjectLines | Layout::Objects)
-    }
-}
-
-/// How much of the input is examined.
+/// The header must be within this many rows and, unless it is the first line, bytes.
+const SAMPLE_ROWS: usize = 50;
 const SAMPLE_BYTES: usize = 64 << 10;
 
-/// Detects the layout, and skips the header row and everything above it. `name` is the file name, and `say`
-/// reports any assumptions to the user.
+/// The maximum number of columns that a message names.
+const NAMES_MAX: usize = 10;
+
+const NO_HEADER: &str = "no header names the key and value columns";
+
+/// Returns the parser for the input, positioned after the header.
 pub(super) fn detect(
-    window: &mut Window,
-    options: &LayoutOptions,
-    name: &str,
-    say: &mut dyn FnMut(String),
-) -> Result<Layout, Error> {
-    let failed = |error: std::io::Error| Error::Failed(format!("cannot read {name}: {error}"));
-    let mut line = first_line(window).map_err(failed)?;
-    if ends_lines_with_returns(window.text()) {
-        window.end_lines_at_returns();
-        line = first_line(window).map_err(failed)?;
-    }
-    if window.text()[line.clone()].trim_ascii() == b"[" {
-        // Read ahead, because only the next lines show whether this `[` starts an array of objects.
-        window.fill(line.end + SAMPLE_BYTES).map_err(failed)?;
-    }
-    let first = &window.text()[line.clone()];
-    let named = Format::of_name(name);
-    let separator = match first.strip_suffix(b"\r").unwrap_or(first) {
-        // Excel's notation for the delimiter: a first line `sep=;`.
-        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', byte] if options.format != Some(Format::Tsv) => {
-            Some(*byte)
+    mut window: Window,
+    encoding: Encoding,
+    path: &Path,
+    options: &Options,
+    say: &dyn Fn(&str),
+) -> Result<Box<dyn Parser>, Error> {
+    let (name, failed) = (name_of(path), |error| unreadable(path, &error));
+    let length = first_line(&mut window).map_err(failed)?;
+    let first = &window.text()[..length];
+    let (format, has_tab) = (options.format.or(Format::of_name(path)), first.contains(&b'\t'));
+    let is_json = match first.trim_ascii_start() {
+        _ if options.format.is_some() || options.delimiter.is_some() => options.format == Some(Format::Jsonl),
+        [b'{', b'"', ..] | [b'[', b'{', ..] if format != Some(Format::Tsv) || !has_tab => true,
+        [b'{' | b'[', ..] if format.is_none() => !has_tab,
+        _ => format == Some(Format::Jsonl),
+    };
+    if is_json {
+        if options.columns.is_some() || options.delimiter.is_some() || options.base64 {
+            return Err(Error::Usage(format!(
+                "--columns, --delimiter and --base64 apply only to tables, but {name} is JSON, which has binary \
+                 data as {{\"base64\":\"...\"}}"
+            )));
         }
-        _ => None,
+        return Ok(Box::new(JsonParser { window, is_in_array: false }));
+    }
+    let is_tsv = format != Some(Format::Csv) && has_tab || options.format == Some(Format::Tsv);
+    // A program that writes to a pipe may pause after its first record, so do not wait for more.
+    let is_enough = is_tsv && first.trim_ascii().contains(&b'\t');
+    let candidates = if is_tsv { "\t" } else { "\t;,|" };
+    let mut delimiters = options.delimiter.map_or(Vec::from(candidates), |given| vec![given]);
+    // Excel's notation for the delimiter.
+    if let [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', delimiter, b'\r' | b'\n', ..] = *first {
+        delimiters = vec![options.delimiter.unwrap_or(delimiter)];
+        window.consume(length);
+    }
+    while !is_enough && window.text().len() < SAMPLE_BYTES && window.more().map_err(failed)? {}
+    let mut sample = window.text();
+    if sample.len() >= SAMPLE_BYTES || is_enough {
+        sample = &sample[..memchr::memrchr(window.line_end, sample).map_or(sample.len(), |at| at + 1)];
+    }
+    let finder = Finder { sample, options, format, say: &|line| say(&format!("{name}: {line}")) };
+    let headers = delimiters.iter().filter_map(|delimiter| finder.header(*delimiter));
+    let (table, start) = match headers.min_by_key(|(_, _, end)| *end) {
+        Some((table, rows, end)) => (finder.with_header(table, &rows), end),
+        None => (finder.without_header(&delimiters), 0),
     };
-    let format = match (options.format, options.delimiter.or(separator)) {
-        (Some(format), _) => Some(format),
-        (None, Some(_)) => Some(Format::Csv),
-        (None, None) if looks_like_json(window.text(), &line, named) => Some(Format::Jsonl),
-        // Decide from the first line alone: a program that writes to a pipe line by line may pause before the
-        // next one.
-        (None, None) if named != Some(Format::Csv) && filled_cells(first) > 1 => Some(Format::Tsv),
-        (None, None) => None,
-    };
-    if format == Some(Format::Jsonl) {
-        if options.columns.is_some() || options.delimiter.is_some() {
-            return Err(Error::Usage(
-                "--columns and --delimiter apply only to tables, but the input is JSON".to_owned(),
+    let table = table.map_err(|why| Error::Failed(format!("{name}: {why}. Nothing was imported")))?;
+    window.consume(start);
+    Ok(Box::new(TableParser::new(window, table, encoding)))
+}
+
+/// Skips blank lines, and returns the length of the next one.
+fn first_line(window: &mut Window) -> std::io::Result<usize> {
+    window.line_length()?;
+    if !window.text().contains(&b'\n') && window.text().contains(&b'\r') {
+        window.line_end = b'\r';
+    }
+    loop {
+        let length = window.line_length()?;
+        if length == 0 || is_filled(&window.text()[..length]) {
+            return Ok(length);
+        }
+        window.consume(length);
+    }
+}
+
+fn filled(row: &ByteRecord) -> usize {
+    row.iter().filter(|cell| is_filled(cell)).count()
+}
+
+fn listed<'a>(mut cells: impl Iterator<Item = &'a [u8]>) -> String {
+    let names = Vec::from_iter(cells.by_ref().take(NAMES_MAX).map(excerpt)).join(", ");
+    if cells.next().is_some() { names + " and more" } else { names }
+}
+
+/// Finds the structure of a table in its first rows.
+struct Finder<'a> {
+    sample: &'a [u8],
+    options: &'a Options,
+    format: Option<Format>,
+    say: &'a dyn Fn(&str),
+}
+
+impl Finder<'_> {
+    /// The first rows that are not blank, each with the offset of its end.
+    fn rows(&self, delimiter: u8) -> impl Iterator<Item = (ByteRecord, usize)> {
+        let mut reader = csv_reader(self.sample, delimiter);
+        let rows = std::iter::from_fn(move || {
+            let row = reader.byte_records().next()?.ok()?;
+            Some((row, reader.position().byte() as usize))
+        });
+        rows.filter(|(row, _)| filled(row) > 0).take(SAMPLE_ROWS)
+    }
+
+    fn table(&self, delimiter: u8) -> Table {
+        let (key, value) = match self.options.columns {
+            Some(Columns::Positions(key, value)) => (key, value),
+            _ => (0, 1),
+        };
+        let is_csv = self.format == Some(Format::Csv) || delimiter != b'\t' && self.options.format.is_none();
+        let (width, names) = (key.max(value) + 1, [b"key".into(), b"value".into()]);
+        Table { delimiter, is_csv, key, value, width, names, ..Table::default() }
+    }
+
+    /// Looks for a row that names the columns. Returns the rows up to and including it, and its end.
+    fn header(&self, delimiter: u8) -> Option<(Table, Vec<ByteRecord>, usize)> {
+        let (mut table, mut rows) = (self.table(delimiter), Vec::new());
+        let wanted = match &self.options.columns {
+            Some(Columns::Names(key, value)) => [key, value].map(|name| name.to_lowercase()),
+            _ => ["key", "value"].map(str::to_owned),
+        };
+        for (row, end) in self.rows(delimiter) {
+            let name = |cell| String::from_utf8_lossy(without_padding(cell)).to_lowercase();
+            let found = wanted.each_ref().map(|wanted| row.iter().position(|cell| name(cell) == *wanted));
+            let is_record = self.options.verbatim && filled(&row) > 1;
+            rows.push(row);
+            if let [Some(key), Some(value)] = found {
+                if !matches!(self.options.columns, Some(Columns::Positions(..))) {
+                    (table.key, table.value, table.names) = (key, value, wanted.map(String::into_bytes));
+                }
+                return Some((table, rows, end));
+            } else if is_record {
+                break;
+            }
+        }
+        None
+    }
+
+    fn with_header(&self, table: Table, rows: &[ByteRecord]) -> Result<Table, String> {
+        let (header, titles) = (&rows[rows.len() - 1], &rows[..rows.len() - 1]);
+        let shown = listed(titles.iter().flatten().filter(|cell| is_filled(cell)));
+        if titles.iter().any(|row| filled(row) > 1) && !self.options.ignore_extra {
+            return Err(format!(
+                "the rows above the header would be lost: {shown}. Pass --ignore-extra to skip them, or --verbatim to \
+                 import them and the header as records"
+            ));
+        } else if !titles.is_empty() {
+            (self.say)(&format!("skipping the title above the header: {shown}"));
+        }
+        let others = || header.iter().enumerate().filter(|(at, _)| ![table.key, table.value].contains(at));
+        let expiry = others().find(|(_, name)| is_expiry(without_padding(name))).map(|(at, _)| at);
+        let named = others().filter(|(at, name)| Some(*at) != expiry && is_filled(name));
+        let extra = listed(named.map(|(_, name)| name));
+        if !extra.is_empty() && !self.options.ignore_extra && self.options.columns.is_none() {
+            let hint = expiry_hint(&extra);
+            return Err(format!(
+                "these columns would be lost: {extra}{hint}. --ignore-extra leaves them out"
             ));
         }
-        return json(window, &line).map_err(failed);
+        // If trailing empty cells always counted as columns, a value that contains the delimiter would spill into
+        // them, and --ignore-extra would truncate it.
+        let unnamed = header.iter().rev().take_while(|cell| !is_filled(cell)).count();
+        let width = header.len() - if self.options.columns.is_none() { unnamed } else { 0 };
+        let is_padded = header.iter().skip(1).all(|name| name.starts_with(b" "));
+        Ok(Table { expiry, is_padded, width: width.max(table.width), ..table })
     }
-    if separator.is_some() {
-        let next = (line.end + 1).min(window.text().len());
-        window.consume(next);
-    }
-    let plain = format == Some(Format::Tsv) && options.delimiter.is_none();
-    let mut ended = false;
-    if !(plain && filled_cells(&window.text()[line.clone()]) > 1) {
-        ended = window.fill(SAMPLE_BYTES).map_err(failed)?;
-    }
-    let sample = whole_lines(window.text(), ended);
-    let is_csv = format == Some(Format::Csv) || format.is_none() && named == Some(Format::Csv);
-    let columns = options.columns.as_ref();
-    let delimiter = match options.delimiter.or(separator) {
-        Some(delimiter) => delimiter,
-        None if plain => b'\t',
-        None if is_csv => guess_delimiter(sample, true, columns, name)?.unwrap_or(b','),
-        None if columns.is_some() => guess_delimiter(sample, true, columns, name)?.unwrap_or(b'\t'),
-        None if memchr(b'\t', sample).is_some() => b'\t',
-        None => guess_delimiter(sample, false, None, name)?.unwrap_or(b'\t'),
-    };
-    // In tab-separated files, quotes are part of the text unless every row has them.
-    let quoted = match options.format {
-        Some(format) => format == Format::Csv,
-        None => delimiter != b'\t' || has_quoted_rows(sample, delimiter),
-    };
-    let (layout, heading) = find_columns(sample, delimiter, quoted, columns, name, say)?;
-    window.consume(heading);
-    Ok(layout)
-}
 
-/// Returns the range of the first non-empty line, excluding its line feed. A whole JSON array may be on one
-/// line, so if the line starts with `[`, only its beginning is read.
-fn first_line(window: &mut Window) -> std::io::Result<Range<usize>> {
-    let mut start = 0;
-    loop {
-        let text = window.text();
-        if let Some(length) = memchr(b'\n', &text[start..]) {
-            if !text[start..start + length].trim_ascii().is_empty() {
-                return Ok(start..start + length);
+    fn without_header(&self, delimiters: &[u8]) -> Result<Table, String> {
+        let first_line = self.sample.split(|byte| b"\r\n".contains(byte)).next().unwrap_or_default();
+        let unquoted = || first_line.split(|byte| *byte == b'"').step_by(2).flatten();
+        let mut present = delimiters.iter().copied().filter(|one| unquoted().any(|byte| byte == one));
+        let is_csv = self.format == Some(Format::Csv);
+        let delimiter = match (present.next(), present.next()) {
+            _ if delimiters.len() == 1 => delimiters[0],
+            _ if !is_csv && self.sample.contains(&b'\t') => b'\t',
+            (only, None) => only.unwrap_or(if is_csv { b',' } else { b'\t' }),
+            _ => {
+                let line = excerpt(first_line);
+                return Err(format!("{NO_HEADER}, and {line} has several delimiters; pass --delimiter"));
             }
-            start += length + 1;
-        } else if text.len() > RECORD_BYTES_MAX
-            || text.len() > SAMPLE_BYTES && text.trim_ascii_start().starts_with(b"[")
-            || !window.more()?
-        {
-            return Ok(start..window.text().len());
+        };
+        let mut table = self.table(delimiter);
+        table.is_pairs = !table.is_csv && delimiter == b'\t' && self.options.columns.is_none();
+        let Some((row, _)) = self.rows(delimiter).next() else { return Ok(table) };
+        let shown = listed(row.iter());
+        let could_be_header = !row.as_slice().iter().any(u8::is_ascii_digit);
+        match &self.options.columns {
+            Some(Columns::Names(key, value)) => {
+                return Err(format!("no row names the columns {key:?} and {value:?}; the first is {shown}"));
+            }
+            Some(Columns::Positions(..)) => table.width = table.width.max(row.len()),
+            None if !table.is_pairs && (could_be_header || filled(&row) != 2) => {
+                return Err(format!(
+                    "{NO_HEADER}. If the first row is a header, pass two of its names as --columns KEY,VALUE; if it is \
+                     a record, pass --columns 1,2. That row is {shown}"
+                ));
+            }
+            None => {}
         }
-    }
-}
-
-/// Whether lines end in a bare carriage return.
-fn ends_lines_with_returns(text: &[u8]) -> bool {
-    if memchr(b'\n', text).is_some() {
-        return false;
-    }
-    let mut lines = text.split(|byte| *byte == b'\r').filter(|line| !line.trim_ascii().is_empty());
-    let (Some(first), Some(second)) = (lines.next(), lines.next()) else { return false };
-    // If `first` has a tab and `second` does not, the text may be a single record with a carriage return in
-    // its value.
-    memchr(b'\t', first).is_none() || memchr(b'\t', second).is_some()
-}
-
-/// The number of non-empty cells in a tab-separated line.
-fn filled_cells(line: &[u8]) -> usize {
-    line.split(|byte| *byte == b'\t').filter(|cell| !cell.trim_ascii().is_empty()).count()
-}
-
-fn looks_like_json(text: &[u8], first: &Range<usize>, named: Option<Format>) -> bool {
-    if named == Some(Format::Jsonl) {
-        return true;
-    }
-    let tabs = memchr(b'\t', &text[first.clone()]).is_some();
-    let mut marks = text[first.start..].iter().filter(|byte| !byte.is_ascii_whitespace());
-    match marks.next() {
-        Some(b'{') => named.is_none() || !tabs,
-        Some(b'[') => !tabs && matches!(marks.next(), Some(b'{' | b'[')),
-        _ => false,
-    }
-}
-
-/// Chooses the JSON layout. If the first line is a complete record, every line is expected to be a record. If
-/// the first line ends inside an object, objects may span several lines.
-fn json(window: &mut Window, line: &Range<usize>) -> std::io::Result<Layout> {
-    let first = &window.text()[line.clone()];
-    if parse::object(first, |_, _| {}).is_ok() {
-        return Ok(Layout::ObjectLines);
-    }
-    if first.trim_ascii_start().starts_with(b"[") {
-        return Ok(Layout::Objects);
-    }
-    let is_open = serde_json::from_slice::<IgnoredAny>(first).is_err_and(|error| error.is_eof());
-    if !is_open {
-        return Ok(Layout::ObjectLines);
-    }
-    window.fill(line.end + SAMPLE_BYTES)?;
-    let next = window.text()[line.end..].iter().find(|byte| !byte.is_ascii_whitespace());
-    Ok(if next.is_none_or(|byte| *byte == b'{') { Layout::ObjectLines } else { Layout::Objects })
-}
-
-/// Drops the last line of the sample if it is incomplete.
-fn whole_lines(text: &[u8], ended: bool) -> &[u8] {
-    match memchr::memrchr(b'\n', text) {
-        Some(last) if !ended => &text[..=last],
-        _ => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the layout of a file, the offset of its first record, and the messages printed.
-    fn found(name: &str, text: &'static str) -> (Layout, u64, Vec<String>) {
-        let mut window = Window::new(Box::new(text.as_bytes()));
-        let mut said = Vec::new();
-        let layout =
-            detect(&mut window, &LayoutOptions::default(), name, &mut |line| said.push(line)).unwrap();
-        (layout, window.text_position().position, said)
-    }
-
-    fn cells(delimiter: u8, key: usize, value: usize, width: usize) -> Layout {
-        Layout::Table(Table { delimiter, quoted: delimiter != b'\t', key, value, width, expiry: None })
-    }
-
-    #[test]
-    fn layout_is_detected_from_the_first_lines() {
-        for (name, text, layout) in [
-            ("a.tsv", "k\tv\n", Layout::Pairs),
-            ("a", "k\t[1;2]\n", Layout::Pairs),
-            ("a.txt", "k\tv\rw", Layout::Pairs),
-            ("a.txt", "k;\tv,w\nno tab\n", Layout::Pairs),
-            ("a.tsv", "{k}\tv\n", Layout::Pairs),
-            ("a.csv", "k\t\"v, w\"\nl\tw\n", Layout::Pairs),
-            ("a.txt", "\tHello, world\n", Layout::Pairs),
-            ("a.txt", "Dear reader,\nhello\n", Layout::Pairs),
-            ("a.tsv", "key\tvalue\t\nk\tv\tw\n", Layout::Pairs),
-            ("a.csv", "value\n12.50\n", cells(b',', 0, 1, 2)),
-            ("a.csv", "price;12,50\nsize;9,99\n", cells(b';', 0, 1, 2)),
-            ("a.csv", "a,\"x; y\"\nb,\"z; y\"\n", cells(b',', 0, 1, 2)),
-            ("a.csv", "value,id,KEY\n", cells(b',', 2, 0, 3)),
-            ("a", "k,v\nl,w\n", cells(b',', 0, 1, 2)),
-            ("a", "{broken\n{\"key\":\"k\",\"value\":\"v\"}\n", Layout::ObjectLines),
-            ("a.txt", "{\"key\":\"k\",\"value\":\"v\"}\n", Layout::ObjectLines),
-            ("a.json", "{\n \"key\":\"k\",\n \"value\":\"v\"\n}", Layout::Objects),
-            ("a", " [\n{}]", Layout::Objects),
-            ("a.jsonl", "", Layout::ObjectLines),
-            ("a.tsv", "", Layout::Pairs),
-        ] {
-            assert_eq!(found(name, text).0, layout, "{name} {text:?}");
-        }
-    }
-
-    #[test]
-    fn heading_is_skipped_only_above_all_records() {
-        assert_eq!(found("a.tsv", "\nKey\tValue\nk\tv\n").1, 11);
-        assert_eq!(found("a.tsv", "k\tv\nkey\tvalue\n").1, 0);
-        let (_, start, said) = found("a.tsv", "My list\nkey\tvalue\nk\tv\n");
-        assert!(start == 18 && said[0].contains("\"My list\""), "{start} {said:?}");
-        let (_, start, said) = found("a.csv", "name,price\nk,v\n");
-        assert!(start == 0 && said[0].contains("no header"), "{start} {said:?}");
-        let (_, start, said) = found("a.tsv", "Login\tName\nk\tv\n");
-        assert!(start == 0 && said[0].contains("--columns 'Login,Name'"), "{start} {said:?}");
-    }
-
-    #[test]
-    fn tab_separated_text_is_unquoted_only_if_every_row_is_quoted() {
-        let is_quoted = |text| matches!(found("a.tsv", text).0, Layout::Table(table) if table.quoted);
-        assert!(is_quoted("\"key\"\t\"value\"\r\n\"k\"\t\"two\nlines\"\r\n"));
-        assert!(is_quoted("key\tvalue\n\"k\"\t\"v\"\n") && !is_quoted("key\tvalue\n"));
-        assert!(is_quoted("\"a\"\t1\n\n\"b\"\t2"));
-        for text in ["k\t\"v\"\n", "\"a\"\t1\nb\t2\n", "\"a\"\t1\n\"b\" c\t2\n", "\"a\"\t\"b\" c\n"] {
-            assert!(!is_quoted(text), "{text:?}");
-        }
+        (self.say)("the first row is imported as a record. If it is a header, pass its names to --columns");
+        Ok(table)
     }
 }

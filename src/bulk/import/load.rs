@@ -1,6 +1,5 @@
 //! Workers that load one record at a time, by reading the key and then writing it.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -12,16 +11,17 @@ use starling_core::ring::slot::key_hash;
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Code, Level};
 
-use super::parse::KeyValue;
 use super::queue::JobQueue;
-use crate::leases::{HELD, is_saved_lease};
+use super::record::KeyValue;
+use crate::leases::{HELD, is_marked};
+use crate::siblings;
 
 /// A record to be loaded.
 pub(super) struct Job {
     pub(super) pair: KeyValue,
     /// The record's line number in the file.
     pub(super) line: u64,
-    /// The record's start offset in the decoded text, which identifies it to the
+    /// The record's number, which identifies it to the
     /// [`LowWaterMark`](super::low_water_mark::LowWaterMark).
     pub(super) position: u64,
     pub(super) doubt: Option<Doubt>,
@@ -51,7 +51,7 @@ impl Job {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        (self.pair.key.len() + self.pair.value.len() + self.pair.fields.iter().map(Item::size).sum::<usize>())
+        (self.pair.key.len() + self.pair.value.len() + self.pair.items.iter().map(Item::size).sum::<usize>())
             as u64
     }
 
@@ -238,14 +238,14 @@ impl Worker {
         }
     }
 
-    /// Makes one attempt to write a map, or to replace one.
-    async fn load_map(
+    /// Makes one attempt to write a map or siblings, or to replace a map.
+    async fn load_items(
         &self,
         record: &KeyValue,
         doubt: &mut Option<Doubt>,
         reading: &Reading,
     ) -> Result<Loaded, (Code, String)> {
-        let mut items = record.fields.clone();
+        let mut items = record.items.clone();
         if items.is_empty() {
             let expires = record.expires.and_then(starling_text::unix_millis).map(WallTime);
             items.push(Item { field: None, value: record.value.clone(), expires });
@@ -254,17 +254,15 @@ impl Worker {
         if items.is_empty() {
             return Ok(Loaded::Expired);
         }
-        if doubt.is_none() && BTreeSet::from_iter(&items) == BTreeSet::from_iter(&reading.items()) {
+        if doubt.is_none() && siblings::is_stored(reading, &items) {
             return Ok(Loaded::Unchanged);
         }
         if reading.may_be_held_lease() {
             return Err((Code::BadRequest, HELD.to_owned()));
         }
         *doubt = Some(Doubt::Put);
-        for write in self.client.replace_with_items(reading.context(), &items) {
-            write.w(self.w).await.map_err(|error| (error.problem().code, error.problem().message.clone()))?;
-        }
-        Ok(Loaded::Written)
+        let stored = siblings::store(&self.client, reading, &items, |put| put.w(self.w)).await;
+        stored.map(|()| Loaded::Written).map_err(|problem| (problem.code, problem.message))
     }
 
     /// Makes one attempt. Returns `None` if the key must be read again.
@@ -272,15 +270,15 @@ impl Worker {
         if pair.expires.is_some_and(|moment| moment <= SystemTime::now()) {
             return Ok(Some(Loaded::Expired));
         }
-        if is_saved_lease(&pair.value, pair.expires.is_some()) {
+        if is_marked(&pair.value) {
             return Ok(Some(Loaded::Lease));
         }
         let reading = self.client.get(&pair.key).await.map_err(|error| {
             let (ReadError::Unavailable(problem) | ReadError::Refused(problem)) = error;
             (problem.code, problem.message)
         })?;
-        if reading.is_map() || !pair.fields.is_empty() {
-            return self.load_map(pair, doubt, &reading).await.map(Some);
+        if reading.is_map() || !pair.items.is_empty() {
+            return self.load_items(pair, doubt, &reading).await.map(Some);
         }
         // If the value has a tombstone as a sibling, write it again: a client that merges the siblings might
         // choose the delete.

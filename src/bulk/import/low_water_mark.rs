@@ -3,32 +3,31 @@
 
 use std::collections::BTreeMap;
 
-use super::window::TextPosition;
+use super::records::Position;
 
-/// The position in the text before which everything is loaded.
+/// The position in the input before which everything is loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LowWaterMark {
-    /// The start of each record in flight, by offset.
-    open: BTreeMap<u64, TextPosition>,
+    /// The start of each record in flight, by its number.
+    open: BTreeMap<u64, Position>,
     /// The start of the first record that a resumed import must read again. The low-water mark never moves
     /// past this position.
-    missing: Option<TextPosition>,
+    missing: Option<Position>,
     /// The start of the next record.
-    reached: TextPosition,
+    reached: Position,
 }
 
 impl LowWaterMark {
     /// Creates a mark at `place`, treating everything before it as loaded.
-    pub(super) fn new(place: TextPosition) -> LowWaterMark {
+    pub(super) fn new(place: Position) -> LowWaterMark {
         LowWaterMark { open: BTreeMap::new(), missing: None, reached: place }
     }
 
-    /// Registers the next record as in flight. The record ends at `next`; returns the offset at which it
-    /// starts.
-    pub(super) fn begin(&mut self, next: TextPosition) -> u64 {
+    /// Registers the next record as in flight. The record ends at `next`; returns its number.
+    pub(super) fn begin(&mut self, next: Position) -> u64 {
         let place = std::mem::replace(&mut self.reached, next);
-        self.open.insert(place.position, place);
-        place.position
+        self.open.insert(place.records, place);
+        place.records
     }
 
     /// Marks the record at `position` as loaded.
@@ -45,7 +44,7 @@ impl LowWaterMark {
     /// Keeps the low-water mark from passing the record at `position`, even if that record is loaded.
     pub(super) fn hold(&mut self, position: u64) {
         if let Some(place) = self.open.get(&position)
-            && self.missing.is_none_or(|missing| position < missing.position)
+            && self.missing.is_none_or(|missing| position < missing.records)
         {
             self.missing = Some(*place);
         }
@@ -57,9 +56,9 @@ impl LowWaterMark {
     }
 
     /// The position before which everything is loaded.
-    pub(super) fn done(&self) -> TextPosition {
+    pub(super) fn done(&self) -> Position {
         let first = self.open.first_key_value().map(|(_, place)| *place);
-        let earliest = first.into_iter().chain(self.missing).min_by_key(|place| place.position);
+        let earliest = first.into_iter().chain(self.missing).min_by_key(|place| place.records);
         earliest.unwrap_or(self.reached)
     }
 }
@@ -68,8 +67,8 @@ impl LowWaterMark {
 mod tests {
     use super::*;
 
-    fn place(position: u64) -> TextPosition {
-        TextPosition { position, ..TextPosition::default() }
+    fn place(records: u64) -> Position {
+        Position { records, digest: 0 }
     }
 
     #[test]

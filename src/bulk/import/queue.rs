@@ -82,16 +82,11 @@ impl JobQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::parse::KeyValue;
+    use crate::import::record::KeyValue;
 
     fn job(line: u64, key: &'static str, bytes: usize) -> Job {
         Job {
-            pair: KeyValue {
-                key: key.into(),
-                value: vec![0; bytes].into(),
-                expires: None,
-                fields: Vec::new(),
-            },
+            pair: KeyValue { key: key.into(), value: vec![0; bytes].into(), ..KeyValue::default() },
             line,
             position: line,
             doubt: None,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::load::{Finished, Loaded, NotLoaded};
-use super::records::MalformedRecord;
+use super::record::{Fault, FaultKind};
 use crate::Progress;
 
 /// The summary of an import.
@@ -21,6 +21,8 @@ pub struct Summary {
     pub leases: u64,
     pub failed: u64,
     pub malformed: u64,
+    /// Records that were refused because an earlier one has the same key and another value.
+    pub repeated: u64,
     pub bytes: u64,
     pub seconds: f64,
     pub records_per_second: f64,
@@ -31,7 +33,7 @@ pub struct Summary {
 impl Summary {
     /// Whether every record of the file was loaded.
     pub fn is_complete(&self) -> bool {
-        self.failed + self.malformed == 0 && self.stopped_at_line.is_none()
+        self.failed + self.malformed + self.repeated == 0 && self.stopped_at_line.is_none()
     }
 }
 
@@ -49,6 +51,7 @@ pub(super) struct Report<'a> {
     progress: &'a dyn Progress,
     /// Messages that have been printed and must not be repeated.
     printed: BTreeSet<String>,
+    faults_shown: u64,
     started: Instant,
     /// When rejections were last reported.
     warned: Option<Instant>,
@@ -68,6 +71,7 @@ impl<'a> Report<'a> {
             summary: Summary::default(),
             progress,
             printed: BTreeSet::new(),
+            faults_shown: 0,
             started: now,
             warned: None,
             refusals: None,
@@ -79,21 +83,24 @@ impl<'a> Report<'a> {
     }
 
     fn print_once(&mut self, line: &str) {
-        if self.printed.insert(line.to_owned()) {
+        if !self.printed.contains(line) {
+            self.printed.insert(line.to_owned());
             self.print(line);
         }
     }
 
-    pub(super) fn report_malformed(&mut self, malformed: &MalformedRecord) {
-        self.summary.malformed += 1;
-        let MalformedRecord { line, column, fault } = malformed;
-        let is_known = fault.is_general && !self.printed.insert(fault.why.clone());
-        if self.summary.malformed <= MESSAGES_MAX && !is_known {
-            let column = column.map(|column| format!(", column {column}")).unwrap_or_default();
-            self.print(&format!("line {line}{column}: {}", fault.why));
+    pub(super) fn report_fault(&mut self, line: u64, column: Option<u64>, fault: &Fault) {
+        match fault.kind {
+            FaultKind::RepeatedKey => self.summary.repeated += 1,
+            _ => self.summary.malformed += 1,
         }
-        if self.summary.malformed > MESSAGES_MAX {
-            self.print_once("further malformed lines are counted but not shown");
+        if self.faults_shown >= MESSAGES_MAX && fault.kind != FaultKind::Fatal {
+            self.print_once("further refused lines are counted but not shown");
+        } else if fault.kind != FaultKind::General || self.printed.insert(fault.why.clone()) {
+            self.faults_shown += 1;
+            let column = column.map(|column| format!(", column {column}")).unwrap_or_default();
+            let more = if fault.kind == FaultKind::General { ". No such line is imported" } else { "" };
+            self.print(&format!("line {line}{column}: {}{more}", fault.why));
         }
         if let Some(advice) = fault.advice {
             self.print_once(advice);

@@ -1,366 +1,206 @@
-//! Detects a table's delimiter, and its key and value columns.
+//! Reads the rows of CSV and of tab-separated text.
 
-use std::cmp::Reverse;
+use std::io::Result as IoResult;
 
-use memchr::memchr;
+use bytes::Bytes;
+use csv::{ByteRecord, ReaderBuilder};
+use memchr::memchr_iter;
 
-use super::layout::Layout;
-use super::parse::is_expiry;
-use super::rows::{Cells, RowEnd, RowScan};
-use super::warnings::expiry_hint;
-use crate::Error;
+use super::options::{Encoding, Format, Options};
+use super::other_tools;
+use super::record::{Fault, KeyValue, VERBATIM, expiry_time, without_padding};
+use super::records::{BYTE_ORDER_MARK, Parser, Warn, too_long};
+use super::window::{RECORD_BYTES_MAX, Window};
 
-/// The format of a table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The structure of a table. Columns count from 0.
+#[derive(Default)]
 pub(super) struct Table {
-    /// The delimiter between cells.
     pub(super) delimiter: u8,
     /// Whether quotes around a cell are removed.
-    pub(super) quoted: bool,
-    /// The column of keys, from 0.
+    pub(super) is_csv: bool,
+    /// Whether everything after the first tab is the value.
+    pub(super) is_pairs: bool,
     pub(super) key: usize,
-    /// The column of values, from 0.
     pub(super) value: usize,
-    /// The number of columns.
-    pub(super) width: usize,
-    /// The column of expiry times, from 0.
     pub(super) expiry: Option<usize>,
+    pub(super) width: usize,
+    /// Whether the header has a space after each delimiter.
+    pub(super) is_padded: bool,
+    /// The header's cells in the key and value columns.
+    pub(super) names: [Vec<u8>; 2],
 }
 
-impl Table {
-    /// Warns about the columns that are not imported. `heading` is empty if the file has no header row.
-    fn report_ignored_columns(&self, heading: &[String], file: &str, say: &mut dyn FnMut(String)) {
-        let is_used = |column| column == self.key || column == self.value || Some(column) == self.expiry;
-        for column in (0..self.width).filter(|column| !is_used(*column)) {
-            say(match heading.get(column).filter(|name| !name.is_empty()) {
-                Some(name) => format!("{file}: the column {name:?} is ignored{}", expiry_hint(name)),
-                None => format!("{file}: column {} is ignored", column + 1),
-            });
-        }
+pub(super) fn csv_reader<R: std::io::Read>(text: R, delimiter: u8) -> csv::Reader<R> {
+    ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(text)
+}
+
+pub(super) fn is_filled(cell: &[u8]) -> bool {
+    !cell.trim_ascii().is_empty()
+}
+
+pub(super) struct TableParser {
+    table: Table,
+    encoding: Encoding,
+    /// Parses CSV. The lines of other tables come straight from its window.
+    csv: csv::Reader<Window>,
+    cells: ByteRecord,
+}
+
+impl TableParser {
+    pub(super) fn new(window: Window, table: Table, encoding: Encoding) -> TableParser {
+        TableParser { csv: csv_reader(window, table.delimiter), table, encoding, cells: ByteRecord::new() }
     }
-}
 
-/// The value of `--columns`: the key column and the value column.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Columns {
-    /// Column names from the header row.
-    Names(String, String),
-    /// Zero-based column indices.
-    Positions(usize, usize),
-}
-
-impl Columns {
-    pub fn parse(text: &str) -> Result<Columns, String> {
-        let (key, value) = text.split_once(',').ok_or("expected two columns, such as name,price or 1,3")?;
-        let (key, value) = (key.trim(), value.trim());
-        match (key.parse::<usize>(), value.parse::<usize>()) {
-            (Ok(0), Ok(_)) | (Ok(_), Ok(0)) => Err("columns are numbered from 1".to_owned()),
-            (Ok(key), Ok(value)) => Ok(Columns::Positions(key - 1, value - 1)),
-            _ => Ok(Columns::Names(key.to_owned(), value.to_owned())),
+    /// Refuses the misplaced quotes that the `csv` crate silently drops, and text with another kind of quoting.
+    fn check_csv(&self, row: &[u8], options: &Options) -> Result<(), Fault> {
+        if let Some(why) = other_tools::of_csv_row(row, self.table.delimiter).filter(|_| !options.verbatim) {
+            return Err(Fault::foreign(why));
         }
-    }
-}
-
-/// The maximum number of rows examined.
-const SAMPLE_ROWS: usize = 200;
-
-/// The delimiters that are detected.
-const DELIMITERS: [u8; 4] = [b'\t', b';', b',', b'|'];
-
-/// Calls `visit` for each row of a sample, with the row's cells and the offset at which the next row starts.
-/// Stops when `visit` returns false, or at a row that is malformed or incomplete.
-fn for_each_row(sample: &[u8], delimiter: u8, quoted: bool, mut visit: impl FnMut(&Cells, usize) -> bool) {
-    let mut cells = Cells::new(delimiter, quoted);
-    let mut start = 0;
-    for _ in 0..SAMPLE_ROWS {
-        let rest = &sample[start..];
-        let end = if quoted {
-            let mut scan = RowScan::new(delimiter);
-            match scan.scan(rest) {
-                RowEnd::At(end) => end,
-                RowEnd::Open if !rest.is_empty() && !scan.is_quoted() => rest.len(),
-                RowEnd::Open | RowEnd::Stray(_) => return,
+        if row.starts_with(BYTE_ORDER_MARK) {
+            return Err(Fault::new("a byte-order mark starts this row; import joined files one by one"));
+        }
+        let mut at = 0;
+        for cell in &self.cells {
+            if row.get(at) != Some(&b'"') {
+                if cell.starts_with(b" ") && cell.trim_ascii_start().starts_with(b"\"") && !options.verbatim {
+                    return Err(Fault::foreign("remove the space before the quotes of this cell").at(at));
+                }
+                at += cell.len() + 1;
+                continue;
             }
-        } else if rest.is_empty() {
-            return;
-        } else {
-            memchr(b'\n', rest).unwrap_or(rest.len())
-        };
-        cells.split(rest[..end].strip_suffix(b"\r").unwrap_or(&rest[..end]));
-        start = (start + end + 1).min(sample.len());
-        if !visit(&cells, start) {
-            return;
-        }
-    }
-}
-
-/// Whether every row of the sample, except for a header, starts with a quoted cell and is well-formed CSV.
-pub(super) fn has_quoted_rows(sample: &[u8], delimiter: u8) -> bool {
-    let (mut start, mut has_record, mut is_quoted) = (0, false, true);
-    for_each_row(sample, delimiter, true, |cells, end| {
-        let starts_with_quote = sample[start] == b'"';
-        let is_heading = start == 0 && matches!(heading(&cells.names(), None), Ok(Some(_)));
-        is_quoted = starts_with_quote || cells.used() == 0 || is_heading;
-        (start, has_record) = (end, has_record || starts_with_quote && cells.len() > 1);
-        is_quoted
-    });
-    // The sample may end inside a quoted cell, but must not continue with a malformed row.
-    let rest = &sample[start..];
-    let is_malformed = matches!(RowScan::new(delimiter).scan(rest), RowEnd::Stray(_));
-    has_record && is_quoted && !is_malformed && (rest.starts_with(b"\"") || rest.trim_ascii().is_empty())
-}
-
-/// Picks the delimiter that splits the largest share of rows into the same number of cells. Fails if two
-/// delimiters tie. Unless `is_table` is set, a delimiter is considered only if it yields a header row or
-/// splits all rows into the same number of cells.
-pub(super) fn guess_delimiter(
-    sample: &[u8],
-    is_table: bool,
-    columns: Option<&Columns>,
-    name: &str,
-) -> Result<Option<u8>, Error> {
-    let (mut best, mut tied) = (None, None);
-    for delimiter in DELIMITERS {
-        let (mut prose, mut rows, mut equal, mut torn, mut width) = (0_u32, 0_u32, 0_u32, 0_u32, 0);
-        let (mut headed, mut seen, mut covered) = (false, 0, 0);
-        for_each_row(sample, delimiter, true, |cells, end| {
-            (seen, covered) = (seen + 1, end);
-            if cells.used() == 0 {
-                return true;
+            let mut quotes = memchr_iter(b'"', &row[at + 1..]).peekable();
+            at += loop {
+                let unterminated = || Fault::new("unterminated quoted cell").at(at).fatal_if(true);
+                let quote = quotes.next().ok_or_else(unterminated)?;
+                if quotes.next_if_eq(&(quote + 1)).is_none() {
+                    break quote + 2;
+                }
+            };
+            if row.get(at).is_some_and(|next| *next != self.table.delimiter) {
+                let why = "unexpected text after the closing quote; to include a quote in a cell, double it";
+                let may_hide_rows = row.contains(&b'\n') || memchr_iter(b'"', row).count() % 2 == 1;
+                return Err(Fault::new(why).at(at).fatal_if(may_hide_rows));
             }
-            if width == 0 && cells.filled() == 1 {
-                prose += 1;
-                return true;
+            at += 1;
+        }
+        Ok(())
+    }
+
+    /// Refuses tab-separated text whose quotes or tabs may not be meant as data.
+    fn check_tsv(&self, key: &[u8], value: &[u8], warn: Warn) -> Result<(), Fault> {
+        // A cell that has no closing quote may continue on the next line.
+        let is_open = |cell: &[u8]| cell.starts_with(b"\"") && memchr_iter(b'"', cell).count() % 2 == 1;
+        let is_quoted = |cell: &[u8]| cell.starts_with(b"\"") && cell.ends_with(b"\"");
+        let is_pairs = self.table.is_pairs;
+        // Values in quotes are common in plain pairs. A header or UTF-16 points to a spreadsheet.
+        let is_plain = is_pairs && self.encoding != Encoding::Text(encoding_rs::UTF_16LE);
+        if self.cells.iter().any(is_open) || is_quoted(key) || is_quoted(value) && !is_plain {
+            let why = "a cell is in quotes; --format csv removes them, and --format tsv stores them";
+            return Err(Fault::new(why).fatal_if(true));
+        }
+        if is_pairs && value.ends_with(b"\t") {
+            let why = "the line ends with tabs; --columns 1,2 drops them, and --format tsv stores them";
+            return Err(Fault::new(why).general());
+        }
+        if is_quoted(value) {
+            warn("quotes around values are stored as part of them; --format csv removes them");
+        } else if is_pairs && memchr::memchr(b'\t', value).is_some() {
+            warn("everything after the first tab is stored as the value; --columns chooses two columns");
+        }
+        Ok(())
+    }
+
+    fn check_columns(&self, options: &Options) -> Result<(), Fault> {
+        let (Table { key, value, expiry, width, .. }, count) = (&self.table, self.cells.len());
+        let delimiter = char::from(self.table.delimiter);
+        if count <= *key.max(value) {
+            let why = format!("only {count} of {width} columns, separated by {delimiter:?}");
+            return Err(Fault::new(if self.table.is_pairs { "no tab between key and value" } else { &why }));
+        }
+        let is_extra = |at: &usize| at != key && at != value && Some(at) != expiry.as_ref();
+        match (0..count).rev().filter(is_extra).find(|at| is_filled(&self.cells[*at])) {
+            Some(at) if at >= *width => {
+                let why = format!("{} columns instead of {width}, separated by {delimiter:?}", at + 1);
+                Err(Fault::new(why).advise("in CSV, a cell that contains the delimiter must be quoted"))
             }
-            if width == 0 {
-                width = cells.len();
-                headed = heading(&cells.names(), columns).is_ok_and(|found| found.is_some());
+            Some(at) if options.columns.is_none() && !options.ignore_extra => {
+                let why = format!("column {} would be lost; to leave it out, pass --ignore-extra", at + 1);
+                Err(Fault::new(why).general())
             }
-            rows += 1;
-            equal += u32::from(cells.len() == width);
-            // A wrong delimiter splits quoted cells, which leaves an odd number of quotes in a cell.
-            let is_torn = |index| cells.get(index).iter().filter(|byte| **byte == b'"').count() % 2 == 1;
-            let splits_number =
-                |index| delimiter == b',' && ends_with_number(cells.get(index), cells.get(index + 1));
-            torn += u32::from((0..cells.len()).any(|index| is_torn(index) || splits_number(index)));
-            true
-        });
-        // A row with misplaced quotes cuts the sample short, and also counts against the delimiter.
-        torn += u32::from(seen < SAMPLE_ROWS && covered < sample.len());
-        // Rows that do not contain the delimiter count against it.
-        let score = (headed, 10_000 * equal / (rows + prose).max(1), Reverse(torn));
-        let enough = headed || is_table || prose == 0 && equal == rows;
-        let has_columns = match columns {
-            Some(Columns::Positions(key, value)) => width > *key.max(value),
-            _ => true,
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Removes the terminator from a row.
+fn content(row: &[u8]) -> &[u8] {
+    let row = row.strip_suffix(b"\n").unwrap_or(row);
+    row.strip_suffix(b"\r").unwrap_or(row)
+}
+
+impl Parser for TableParser {
+    fn window(&mut self) -> &mut Window {
+        self.csv.get_mut()
+    }
+
+    fn split(&mut self) -> IoResult<Option<Result<usize, Fault>>> {
+        if self.table.is_csv {
+            let start = self.csv.position().byte();
+            let has_row = self.csv.read_byte_record(&mut self.cells)?;
+            let (length, window) = ((self.csv.position().byte() - start) as usize, self.csv.get_mut());
+            let blank = window.text()[..length].iter().take_while(|byte| b"\r\n".contains(byte)).count();
+            window.consume(blank);
+            if length > RECORD_BYTES_MAX {
+                return Ok(Some(Err(too_long().advise("a closing quote may be missing").fatal_if(true))));
+            }
+            return Ok(has_row.then_some(Ok(length - blank)));
+        }
+        let window = self.csv.get_mut();
+        let length = window.line_length()?;
+        // Each of several concatenated files may begin with a byte-order mark.
+        let line = content(&window.text()[..length]);
+        let unmarked = line.strip_prefix(BYTE_ORDER_MARK).filter(|_| self.encoding != Encoding::Binary);
+        let (line, mut start) = (unmarked.unwrap_or(line), 0);
+        let tabs = memchr_iter(self.table.delimiter, line).take(if self.table.is_pairs { 1 } else { length });
+        self.cells.clear();
+        for end in tabs.chain([line.len()]) {
+            self.cells.push_field(&line[start..end]);
+            start = end + 1;
+        }
+        Ok((length > 0).then_some(Ok(length)))
+    }
+
+    fn parse(&mut self, length: usize, options: &Options, warn: Warn) -> Result<Option<KeyValue>, Fault> {
+        let (table, cells) = (&self.table, &self.cells);
+        if table.is_csv {
+            self.check_csv(content(&self.csv.get_ref().text()[..length]), options)?;
+        }
+        if !cells.iter().any(is_filled) {
+            return Ok(None);
+        }
+        let [key, value] = [table.key, table.value].map(|at| cells.get(at).unwrap_or_default());
+        if !table.is_csv && options.format != Some(Format::Tsv) && !options.verbatim {
+            self.check_tsv(key, value, warn)?;
+        }
+        self.check_columns(options)?;
+        if !options.verbatim {
+            let is_name = |cell, at: usize| without_padding(cell).eq_ignore_ascii_case(&table.names[at]);
+            if is_name(key, 0) && is_name(value, 1) {
+                return Err(Fault::new("this looks like a repeated header").advise(VERBATIM));
+            }
+            if table.is_padded && !options.trim && (key.starts_with(b" ") || value.starts_with(b" ")) {
+                let why = "a space follows the delimiter, as in the header; --trim removes it";
+                return Err(Fault::new(why).advise(VERBATIM).general());
+            }
+            if let Some(why) = other_tools::of_value(value) {
+                return Err(Fault::foreign(why));
+            }
+        }
+        let expires = table.expiry.and_then(|at| cells.get(at)).map_or(Ok(None), expiry_time)?;
+        let bytes = |cell: &[u8]| match options.base64 {
+            true => starling_text::parse_bytes(&String::from_utf8_lossy(cell), true).map_err(Fault::new),
+            false => Ok(Bytes::copy_from_slice(cell)),
         };
-        if rows == 0 || !enough || !has_columns {
-            continue;
-        }
-        match best {
-            Some((other, _)) if score < other => {}
-            Some((other, _)) if score == other => tied = Some(delimiter),
-            _ => (best, tied) = (Some((score, delimiter)), None),
-        }
-    }
-    if let (Some((_, first)), Some(second)) = (best, tied) {
-        let option = |delimiter| match delimiter {
-            b'\t' => "--delimiter tab".to_owned(),
-            other => format!("--delimiter '{}'", char::from(other)),
-        };
-        return Err(Error::Failed(format!(
-            "{name}: the delimiter could be {:?} or {:?}; specify it with {} or {}",
-            char::from(first),
-            char::from(second),
-            option(first),
-            option(second)
-        )));
-    }
-    Ok(best.map(|(_, delimiter)| delimiter))
-}
-
-/// Whether the comma between two cells is a decimal comma, as in `price;12,50`: the first cell ends with another
-/// delimiter and a number.
-fn ends_with_number(cell: &[u8], next: &[u8]) -> bool {
-    let other = cell.iter().rposition(|byte| *byte != b',' && DELIMITERS.contains(byte));
-    let number = other.map_or(&b""[..], |at| cell[at + 1..].trim_ascii());
-    let is_number = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'.' | b'-' | b'+');
-    next.first().is_some_and(u8::is_ascii_digit)
-        && number.last().is_some_and(u8::is_ascii_digit)
-        && number.iter().all(is_number)
-}
-
-/// The indices of the key and value columns, if `names` is a header row.
-fn heading(names: &[String], columns: Option<&Columns>) -> Result<Option<(usize, usize)>, String> {
-    let named = |wanted: &str| names.iter().position(|name| name.eq_ignore_ascii_case(wanted));
-    match columns {
-        None => Ok(named("key").zip(named("value"))),
-        // Indices do not depend on the header, but a row that contains "key" and "value" is still a header,
-        // not a record.
-        Some(Columns::Positions(key, value)) => Ok(named("key").and(named("value")).map(|_| (*key, *value))),
-        Some(Columns::Names(key, value)) => {
-            let found = |wanted: &String| named(wanted).ok_or_else(|| wanted.clone());
-            Ok(Some((found(key)?, found(value)?)))
-        }
-    }
-}
-
-/// Advice in case the first row, which was imported as a record, is really a header.
-fn heading_advice(names: &[String], key: usize, value: usize) -> String {
-    let name = |index: usize| names.get(index).map_or("", String::as_str);
-    let columns = format!("{},{}", name(key), name(value));
-    let is_understood = matches!(Columns::parse(&columns), Ok(parsed @ Columns::Names(..))
-        if heading(names, Some(&parsed)) == Ok(Some((key, value))));
-    // The first row is usually data, which may be long or contain anything.
-    let is_plain = !name(key).is_empty()
-        && !name(value).is_empty()
-        && columns.len() <= 100
-        && !columns.contains(|c: char| matches!(c, '\'' | char::REPLACEMENT_CHARACTER) || c.is_control());
-    if is_understood && is_plain {
-        format!("import it with --columns '{columns}'")
-    } else {
-        "remove it".to_owned()
-    }
-}
-
-/// Finds the columns of a table. Also returns the length of the header, including everything above it.
-pub(super) fn find_columns(
-    sample: &[u8],
-    delimiter: u8,
-    quoted: bool,
-    columns: Option<&Columns>,
-    name: &str,
-    say: &mut dyn FnMut(String),
-) -> Result<(Layout, usize), Error> {
-    // The first row with two non-empty cells is the header or the first record. Rows above the header are
-    // titles.
-    let (mut titles, mut first) = (Vec::new(), None);
-    for_each_row(sample, delimiter, quoted, |cells, end| {
-        if cells.filled() > 1 {
-            // Trailing empty cells in the first row count as columns only with `--columns`. If they always
-            // counted, a later value that contains the delimiter would spill into these extra columns and be
-            // silently truncated.
-            let width = if columns.is_none() { cells.used() } else { cells.len() };
-            first = Some((cells.names(), width, end));
-        } else if cells.filled() == 1 {
-            titles.push(cells.names().concat());
-        }
-        first.is_none()
-    });
-    let plain = delimiter == b'\t' && !quoted && columns.is_none();
-    let Some((names, width, end)) = first else {
-        // There is no row in which to look up column names, so `--columns` is used only if it gives
-        // positions.
-        let (key, value) = match columns {
-            Some(Columns::Positions(key, value)) => (*key, *value),
-            _ => (0, 1),
-        };
-        let table = Table { delimiter, quoted, key, value, width: key.max(value) + 1, expiry: None };
-        table.report_ignored_columns(&[], name, say);
-        return Ok((if plain { Layout::Pairs } else { Layout::Table(table) }, 0));
-    };
-    let found = heading(&names, columns).map_err(|wanted| {
-        Error::Failed(format!("{name} has no column {wanted:?}; its first row is: {}", names.join(", ")))
-    })?;
-    if let Some(Columns::Positions(key, value)) = columns
-        && width <= *key.max(value)
-    {
-        return Err(Error::Failed(format!("{name} only has columns 1 to {width}")));
-    }
-    if let Some((key, value)) = found {
-        for title in titles {
-            say(format!("{name}: skipping a row above the header: {title:?}"));
-        }
-        let pairs = plain && (key, value, width) == (0, 1, 2);
-        let expiry = names.iter().position(|name| is_expiry(name));
-        let expiry = expiry.filter(|column| ![key, value].contains(column));
-        let table = Table { delimiter, quoted, key, value, width, expiry };
-        table.report_ignored_columns(&names, name, say);
-        return Ok((if pairs { Layout::Pairs } else { Layout::Table(table) }, end));
-    }
-    let (key, value) = match columns {
-        Some(Columns::Positions(key, value)) => (*key, *value),
-        _ if names.len() > 2 && !plain => {
-            return Err(Error::Failed(format!(
-                "{name} has {} columns, but no header that names a key and a value column; choose two with \
-                 --columns, by name or by position (--columns 1,2). Its first row is: {}",
-                names.len(),
-                names.join(", ")
-            )));
-        }
-        _ => (0, 1),
-    };
-    say(format!(
-        "{name} has columns separated by {:?} and no header with key and value, so its first row is \
-         imported as a record. If that row is a header, {}",
-        char::from(delimiter),
-        heading_advice(&names, key, value)
-    ));
-    if plain {
-        return Ok((Layout::Pairs, 0));
-    }
-    let table = Table { delimiter, quoted, key, value, width, expiry: None };
-    table.report_ignored_columns(&[], name, say);
-    Ok((Layout::Table(table), 0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn guess(sample: &str, columns: Option<&str>) -> Result<Option<u8>, Error> {
-        let columns = columns.map(|columns| Columns::parse(columns).unwrap());
-        guess_delimiter(sample.as_bytes(), true, columns.as_ref(), "a.csv")
-    }
-
-    /// Returns the key column, the value column, the number of columns, the header length and the messages
-    /// printed.
-    fn find(sample: &str, columns: Option<&str>) -> (usize, usize, usize, usize, String) {
-        let columns = columns.map(|columns| Columns::parse(columns).unwrap());
-        let mut said = String::new();
-        let mut say = |line: String| said += &line;
-        let found = find_columns(sample.as_bytes(), b',', true, columns.as_ref(), "a.csv", &mut say);
-        let Ok((Layout::Table(table), heading)) = found else { panic!("{found:?}") };
-        (table.key, table.value, table.width, heading, said)
-    }
-
-    #[test]
-    fn delimiter_that_splits_most_rows_is_detected() {
-        for (sample, columns, delimiter) in [
-            ("a,1\nb,2\nc,x;y\n", None, b','),
-            ("a,1\nb,2\nc,x\ty\n", None, b','),
-            ("sku,price\na,1;2\nb,3;4\n", Some("sku,price"), b','),
-            ("a;1,5;x\nb;2,5;y\n", Some("1,3"), b';'),
-            ("price;12,50\nsize;-1.009,99\n", None, b';'),
-            ("price\t12,50\n", None, b'\t'),
-            ("a;x, y\nb;z, w\n\"c\";3\n", None, b';'),
-        ] {
-            assert_eq!(guess(sample, columns), Ok(Some(delimiter)), "{sample:?}");
-        }
-        for sample in ["Berlin,52.5;13.4\nParis,48.8;2.35\n", "a,x|y\n", "1,2;3\n"] {
-            assert!(
-                matches!(guess(sample, None), Err(Error::Failed(why)) if why.contains("--delimiter ','")),
-                "{sample:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn columns_given_as_two_numbers_are_positions() {
-        let (key, value, _, heading, said) = find("1,2\n3,4\n", Some("1,2"));
-        assert!((key, value, heading) == (0, 1, 0) && said.contains("is a header, remove it"), "{said}");
-        let (key, value, _, heading, _) = find("3,apple,1\n4,pear,2\n", Some("1,3"));
-        assert_eq!((key, value, heading), (0, 2, 0));
-        let (key, value, _, heading, said) = find("id,name,price\n1,a,2\n", Some("1,3"));
-        assert!((key, value, heading) == (0, 2, 0) && said.contains("--columns 'id,price'"), "{said}");
-        assert_eq!(find("value,key\n1,a\n", Some("2,1")), (1, 0, 2, 10, String::new()));
-        assert!(Columns::parse("0,1").is_err());
-    }
-
-    #[test]
-    fn trailing_empty_cells_of_the_first_row_are_not_columns() {
-        assert_eq!(find("key,value,,\nb,Hello, world\n", None).2, 2);
-        assert_eq!(find("a,1,\nb,Hello, world\n", None).2, 2);
-        assert_eq!(find("sku,price,,\na,1,x\n", Some("sku,price")).2, 4);
+        Ok(Some(KeyValue { key: bytes(key)?, value: bytes(value)?, expires, items: Vec::new() }))
     }
 }

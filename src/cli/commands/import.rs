@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use signal_hook::consts::{SIGINT, SIGTERM};
-use starling_bulk::import::{self, Columns, Encoding, Importer, LayoutOptions, Summary};
+use starling_bulk::import::{self, Columns, Encoding, Importer, Options, Summary};
 use starling_core::wire::client::Level;
 use starling_redis::migration::Url;
 use starling_text::to_line;
@@ -27,16 +27,13 @@ use crate::requests::session::Session;
 #[command(after_help = "\
 Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \
 and \"value\", either one per line or in an array. If a table has a header row, the columns named key and \
-value are used, in any order. In JSON, a value that is an object or an array is stored as its text. The file may be compressed with gzip or zstd, and encoded in UTF-8 or \
-UTF-16.
+value are used, in any order. In JSON, a value that is an object or an array is stored as its text. A column \
+or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records and leases are \
+skipped.
 
-Malformed lines are reported by line number and skipped, and the exit code is then 1. If a key occurs more \
-than once, its last line wins. Values that are already stored are skipped, so it is safe to repeat an \
-import after any failure.
-
-A column or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records \
-and leases are skipped. Other columns and fields are ignored with a warning. White space around keys and \
-values is stored with a warning, unless you pass --trim.
+Lines that are malformed, or that would lose data or be misread, are reported by line number and not stored, \
+and the exit code is then 1. Values that are already stored are skipped, so it is safe to repeat an import \
+after any failure.
 
 With redis://[USER:PASSWORD@]HOST[:PORT][/DB] or rediss://, it copies one database of a live server, with \
 types and TTLs, into the form that `starling gateway` reads. The password can also be in REDISCLI_AUTH. Keys \
@@ -57,7 +54,7 @@ pub(crate) struct ImportArgs {
     /// Store every key under this prefix. For a Redis server, use the gateway's --prefix [default: none]
     #[arg(long)]
     prefix: Option<String>,
-    /// Read the whole file, print every warning and the first records as they would be stored, and write
+    /// Read the whole file, print every problem and the first records as they would be stored, and write
     /// nothing. Needs no cluster
     #[arg(long, conflicts_with = "resume")]
     dry_run: bool,
@@ -81,6 +78,8 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     base64: bool,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     redis: RedisArgs,
     #[command(flatten)]
     connection: ConnectionArgs,
@@ -98,20 +97,47 @@ enum Format {
     Jsonl,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Compression {
+    None,
+    Gzip,
+    Zstd,
+}
+
+#[derive(Debug, Default, PartialEq, clap::Args)]
+#[command(next_help_heading = "Accept input that is refused by default")]
+struct AcceptArgs {
+    /// Leave out other columns, other JSON fields, and rows above the header
+    #[arg(long)]
+    ignore_extra: bool,
+    /// Store the last value of a key that occurs more than once. This also saves 15 bytes of memory per key
+    #[arg(long)]
+    allow_repeated_keys: bool,
+    /// Skip records as expired even if their expires_at_ms is before March 1973, as a time in seconds is
+    #[arg(long)]
+    allow_early_expiry: bool,
+    /// Store text as it is written, even if it looks like a header, or like another tool's quoting or encoding
+    #[arg(long)]
+    verbatim: bool,
+}
+
 /// Options that describe the input file.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 struct LayoutArgs {
-    /// Input format [default: detected from the first lines and the file name]
+    /// Input format [default: from the file's extension and its first line]
     #[arg(long)]
     format: Option<Format>,
+    /// Compression of the input [default: gzip for .gz, zstd for .zst, otherwise none]
+    #[arg(long)]
+    compression: Option<Compression>,
     /// Key and value columns, by header name or by number, starting at 1
     #[arg(long, value_name = "KEY,VALUE", value_parser = Columns::parse)]
     columns: Option<Columns>,
-    /// Column delimiter: a single character, or tab [default: detected from the first rows]
+    /// Column delimiter: a single character, or tab [default: the one in the header or the first row]
     #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
     delimiter: Option<u8>,
     /// Character encoding, such as windows-1252, or binary to store the bytes unchanged [default: UTF-8, or
-    /// UTF-16 if detected]
+    /// UTF-16 with a byte-order mark]
     #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
     encoding: Option<Encoding>,
     /// Remove white space around keys and values
@@ -131,6 +157,7 @@ impl ImportArgs {
     pub(crate) fn run(self) -> CommandResult {
         if let Some(url) = self.file.to_str().filter(|text| Url::is_url(text)) {
             let has_file_options = self.layout != LayoutArgs::default()
+                || self.accept != AcceptArgs::default()
                 || self.base64
                 || self.dry_run
                 || self.resume.is_some()
@@ -152,7 +179,8 @@ impl ImportArgs {
         }
         if self.redis != RedisArgs::default() {
             return Err(Failure::Usage(
-                "the --source options apply only to a redis:// or rediss:// URL".to_owned(),
+                "--drop-field-ttls and the --source options apply only to a redis:// or rediss:// URL"
+                    .to_owned(),
             ));
         }
         let interrupt = Interrupt::catch()?;
@@ -162,7 +190,13 @@ impl ImportArgs {
     }
 
     fn import(self, interrupt: &Interrupt) -> CommandResult {
-        let LayoutArgs { format, columns, delimiter, encoding, trim } = self.layout;
+        let LayoutArgs { format, compression, columns, delimiter, encoding, trim } = self.layout;
+        let AcceptArgs { ignore_extra, allow_repeated_keys, allow_early_expiry, verbatim } = self.accept;
+        let compression = compression.map(|compression| match compression {
+            Compression::None => import::Compression::None,
+            Compression::Gzip => import::Compression::Gzip,
+            Compression::Zstd => import::Compression::Zstd,
+        });
         let format = format.map(|format| match format {
             Format::Tsv => import::Format::Tsv,
             Format::Csv => import::Format::Csv,
@@ -170,9 +204,20 @@ impl ImportArgs {
         });
         let importer = Importer {
             file: self.file,
-            layout: LayoutOptions { format, columns, delimiter, encoding, trim },
-            base64: self.base64,
-            prefix: self.prefix.unwrap_or_default(),
+            options: Options {
+                format,
+                compression,
+                encoding,
+                columns,
+                delimiter,
+                prefix: self.prefix.unwrap_or_default(),
+                base64: self.base64,
+                trim,
+                ignore_extra,
+                allow_repeated_keys,
+                allow_early_expiry,
+                verbatim,
+            },
             in_flight: self.in_flight,
             w: self.w,
             patience: self.patience,
@@ -182,7 +227,7 @@ impl ImportArgs {
         if importer.file.as_os_str() == "-" && importer.resume.is_none() && stdin().is_terminal() {
             eprintln!("reading records from the terminal; press Ctrl-D to finish");
         }
-        let input = importer.open(&mut |line| eprintln!("{line}"))?;
+        let input = importer.open(&|line| eprintln!("{line}"))?;
         let length = input.length;
         let progress = || JobProgress::new(output::bytes_bar(length));
         let summary = if self.dry_run {
@@ -260,6 +305,9 @@ fn exceptions_text(summary: &Summary) -> String {
     }
     if summary.malformed > 0 {
         summary_text += &format!("; {} malformed lines", summary.malformed);
+    }
+    if summary.repeated > 0 {
+        summary_text += &format!("; {} refused as repeated keys", summary.repeated);
     }
     if let Some(line) = summary.stopped_at_line {
         summary_text += &format!("; stopped before line {line}");

@@ -61,7 +61,7 @@ fn an_exported_value_expires_at_the_same_moment_after_its_import() {
     }
     std::fs::write(
         cluster.place.path("old.jsonl"),
-        r#"{"key":"long-gone","value":"v","expires_at_ms":1000}"#,
+        r#"{"key":"long-gone","value":"v","expires_at_ms":1000000000000}"#,
     )
     .unwrap();
     let old = run(&cluster, &["import", &cluster.place.text("old.jsonl"), "--json"]).ok().json();

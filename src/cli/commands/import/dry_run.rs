@@ -1,7 +1,7 @@
 //! The output of `starling import --dry-run`.
 
 use serde_json::json;
-use starling_bulk::import::{SampleRecord, Summary};
+use starling_bulk::import::{KeyValue, Summary};
 use starling_text::map::{FieldJson, values_text};
 use starling_text::{Text, shown, to_line, unix_millis};
 use starling_transport::validity::format_utc;
@@ -12,15 +12,17 @@ use crate::output::{self, Columns};
 /// Longer keys and values are abbreviated in the table.
 const CELL_CHARS_MAX: usize = 100;
 
-pub(super) fn print(sample: &[SampleRecord], summary: &Summary, as_json: bool) {
+pub(super) fn print(sample: &[(u64, KeyValue)], summary: &Summary, as_json: bool) {
     if as_json {
         sample.iter().for_each(|record| output::data_line(&json_line(record)));
         return output::line(&to_line(summary));
     }
     let mut columns = Columns::new(&[">line", "key", "value", "expires"]);
-    for SampleRecord { line, key, value, fields, expires } in sample {
-        let value = if fields.is_empty() { shown(value, false) } else { values_text(fields, false) };
-        let seconds = expires.and_then(unix_millis).and_then(|millis| i64::try_from(millis / 1_000).ok());
+    for (line, KeyValue { key, value, items, expires }) in sample {
+        let value = if items.is_empty() { shown(value, false) } else { values_text(items, false) };
+        let first_of_items = items.iter().filter_map(|item| Some(item.expires?.0)).min();
+        let millis = expires.and_then(unix_millis).or(first_of_items);
+        let seconds = millis.and_then(|millis| i64::try_from(millis / 1_000).ok());
         let expires = seconds.map_or("never".to_owned(), format_utc);
         columns.row([line.to_string(), abbreviated(shown(key, false)), abbreviated(value), expires]);
     }
@@ -33,12 +35,16 @@ pub(super) fn print(sample: &[SampleRecord], summary: &Summary, as_json: bool) {
 }
 
 /// A record in the format of `starling export`, with its line number.
-fn json_line(SampleRecord { line, key, value, fields, expires }: &SampleRecord) -> String {
+fn json_line((line, KeyValue { key, value, items, expires }): &(u64, KeyValue)) -> String {
     let mut object =
         json!({ "line": line, "key": Text::of(key, false), "expires_at_ms": expires.and_then(unix_millis) });
-    match FieldJson::list(fields, false) {
+    match FieldJson::list(items, false) {
         Some(fields) => object["fields"] = json!(fields),
-        None => object["value"] = json!(Text::of(value, false)),
+        None if items.is_empty() => object["value"] = json!(Text::of(value, false)),
+        None => {
+            object["values"] = items.iter().map(|item| json!(Text::of(&item.value, false))).collect();
+            object["expires_at_ms"] = items.iter().map(|item| item.expires.map(|at| at.0)).collect();
+        }
     }
     to_line(&object)
 }
