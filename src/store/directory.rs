@@ -33,7 +33,10 @@ use self::files::sync_folder;
 use self::stores::CORRUPT_PREFIX;
 
 /// The data directory format that this release writes. Earlier ones are [migrated](super::startup::migration).
-pub(super) const FORMAT: u32 = 13;
+pub(super) const FORMAT: u32 = 14;
+
+/// The formats that open. The numbers that are missing were never released.
+const SUPPORTED_FORMATS: [u32; 11] = [1, 2, 3, 4, 5, 6, 8, 10, 11, 13, FORMAT];
 
 /// How long startup waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -70,8 +73,8 @@ pub enum OpenError {
     InUse(PathBuf),
     /// The directory has an unsupported format version.
     #[error(
-        "the data directory {} has format {found}, but this binary supports formats 1 to {FORMAT}. Use the \
-         version of starling that wrote it",
+        "the data directory {} has format {found}, which this binary cannot open (it writes format {FORMAT}). \
+         Nothing was changed. Use the version of starling that wrote it",
         path.display()
     )]
     AnotherFormat { path: PathBuf, found: String },
@@ -298,7 +301,7 @@ fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
                 _ => return Err(another("unknown".to_owned())),
             };
             let log = words.next().and_then(|id| u64::from_str_radix(id, 16).ok());
-            let Some(format) = found.parse().ok().filter(|format| (1..=FORMAT).contains(format)) else {
+            let Some(format) = found.parse().ok().filter(|format| SUPPORTED_FORMATS.contains(format)) else {
                 return Err(another(found));
             };
             let Some(log) = log else { return Err(OpenError::CorruptFile(path)) };
@@ -477,6 +480,9 @@ mod tests {
         for (text, is_another) in [
             (newer.as_str(), true),
             ("starling-data 0 00\n", true),
+            ("starling-data 7 00\n", true),
+            ("starling-data 9 00\n", true),
+            ("starling-data 12 00\n", true),
             ("", true),
             ("else 1 00\n", true),
             ("starling-data 1\n", false),

@@ -21,7 +21,7 @@ use crate::records::value_log::Location;
 
 const VERSION: u8 = 13;
 
-/// The headers of formats 9 to 12, which only a migration reads.
+/// The headers of formats 10 and 11, which only a migration reads.
 const VERSION_WITHOUT_SUMMARY: u8 = 9;
 
 /// A record's version vector, hash and summary, and the location of its body. The default header represents a record

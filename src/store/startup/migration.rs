@@ -1,4 +1,4 @@
-//! Migrates a store of formats 1 to 12 by copying it into a new store. A value log is hard-linked instead, and the
+//! Migrates a store of formats 1 to 11 by copying it into a new store. A value log is hard-linked instead, and the
 //! write-ahead log needs no migration.
 //!
 //! 1. Measure the old store, and check that the copy fits on the disk.

@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | 1 | a node of a lab, written by Starling 0.1.0 |
 //! | 6 | `key 1`, with 40,000 bytes in a file of their own |
-//! | 7, 8, 9, 13 | `key 0` to `key 499`, each with the value `v` |
+//! | 8 | `key 0` to `key 499`, each with the value `v` |
+//! | 10, 13 | the same keys, in `store-2` |
 
 use std::cell::Cell;
 
@@ -45,7 +46,7 @@ fn interrupt(path: &Path, steps: u32) {
 
 #[test]
 fn samples_open_in_full_and_accept_writes() {
-    for format in [1, 6, 7, 8, 9, 13] {
+    for format in [1, 6, 8, 10, 13] {
         let folder = sample(format);
         let mut disk = open_verified(folder.path());
         let records = disk.sums().records();
@@ -58,8 +59,9 @@ fn samples_open_in_full_and_accept_writes() {
         disk.close().unwrap();
         let mut disk = open_verified(folder.path());
         assert!(disk.untrusted_slots().is_empty(), "format {format}");
-        assert_eq!((listed(&mut disk), disk.directory.format), (records + 1, 13));
-        assert_eq!(store_folders(folder.path()), ["store-2"]);
+        assert_eq!((listed(&mut disk), disk.directory.format), (records + 1, 14));
+        // Format 13 is not copied.
+        assert_eq!(store_folders(folder.path()), [if format == 10 { "store-3" } else { "store-2" }]);
     }
 }
 
@@ -72,7 +74,7 @@ fn interrupted_migration_resumes_and_copies_each_value_once() {
     for run in 1..=4 {
         let opened = Disk::open_with_interrupt(folder.path(), small_options(), || {}, || segments() == run);
         assert!(matches!(opened, Err(OpenError::Interrupted)), "{opened:?}");
-        assert_eq!(Directory::open(folder.path()).unwrap().format, 13);
+        assert_eq!(Directory::open(folder.path()).unwrap().format, 14);
     }
     // This one ends while the copy is being verified.
     interrupt(folder.path(), 20_000);
@@ -85,21 +87,21 @@ fn interrupted_migration_resumes_and_copies_each_value_once() {
 fn migration_of_headers_resumes_and_copies_no_values() {
     use std::os::unix::fs::MetadataExt;
 
-    let folder = sample(9);
+    let folder = sample(10);
     let inode = |store: &str| folder.path().join(store).join("values/0000000001").metadata().unwrap().ino();
-    let (original, has_started) = (inode("store"), || folder.path().join("store-2").exists());
+    let (original, has_started) = (inode("store-2"), || folder.path().join("store-3").exists());
     let opened = Disk::open_with_interrupt(folder.path(), small_options(), || {}, has_started);
     assert!(matches!(opened, Err(OpenError::Interrupted)), "{opened:?}");
-    fs::write(folder.path().join("store-2/kept"), "").unwrap();
+    fs::write(folder.path().join("store-3/kept"), "").unwrap();
     assert_eq!(intact_keys(&mut open_verified(folder.path())), 500);
-    assert!(inode("store-2") == original && folder.path().join("store-2/kept").exists());
+    assert!(inode("store-3") == original && folder.path().join("store-3/kept").exists());
 }
 
 #[test]
 fn corrupt_body_costs_a_migration_one_record() {
-    let folder = sample(9);
+    let folder = sample(10);
     let segment =
-        fs::File::options().write(true).open(folder.path().join("store/values/0000000001")).unwrap();
+        fs::File::options().write(true).open(folder.path().join("store-2/values/0000000001")).unwrap();
     segment.write_all_at(b"x", 0).unwrap();
     let mut disk = open_verified(folder.path());
     disk.untrusted_slots().clone().into_iter().for_each(|slot| _ = drop_corrupt(&mut disk, slot));
@@ -143,13 +145,13 @@ fn corrupt_key_index_of_an_old_store_is_rebuilt() {
 
 #[test]
 fn corrupt_old_database_is_salvaged_first() {
-    for format in [7, 8, 9] {
+    for (format, old, new) in [(8, "store", "store-3"), (10, "store-2", "store-4")] {
         let folder = sample(format);
-        let database = folder.path().join("store/db");
+        let database = folder.path().join(old).join("db");
         flip_bit_in(&database, &fs::read(&database).unwrap()[..20]);
         interrupt(folder.path(), 1_000);
         assert_eq!(intact_keys(&mut open_verified(folder.path())), 500);
-        assert_eq!(store_folders(folder.path()), ["store-3"]);
+        assert_eq!(store_folders(folder.path()), [new]);
     }
 }
 

@@ -34,13 +34,3 @@ fn hot_key_takes_idempotent_writes_with_one_replica_away_and_another_restarting(
         println!("round {round}: {:.0} writes per second", PINS_MAX as f64 / began.elapsed().as_secs_f64());
     }
 }
-
-#[test]
-fn directory_of_format_12_opens_with_a_pin_and_a_register_that_was_a_counter() {
-    let cluster = Cluster::of_sample(12);
-    let client = cluster.client();
-    assert_eq!(wait(client.get("order")).unwrap().values(), ["paid"]);
-    assert_eq!(wait(client.increment("hits", 1)).map(drop), Ok(()));
-    assert_eq!(wait(client.get("hits")).unwrap().values(), ["8"]);
-    assert!(cluster.all(1, "upgrade_unfinished", &0.into()));
-}

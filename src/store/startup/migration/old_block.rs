@@ -1,4 +1,4 @@
-//! Decodes the blocks of formats 7 to 12, which hold adjacent entries and are stored under their last key. After a crash
+//! Decodes the blocks of formats 8 to 11, which hold adjacent entries and are stored under their last key. After a crash
 //! during a split, a block may start with *shadowed* entries: stale copies of keys that belong to an earlier block.
 //!
 //! ```text

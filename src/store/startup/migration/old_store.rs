@@ -1,12 +1,12 @@
-//! Reads a store of formats 1 to 12. Its sled database maps `slot (2 bytes, big-endian) · key` to a record. The key index
+//! Reads a store of formats 1 to 11. Its sled database maps `slot (2 bytes, big-endian) · key` to a record. The key index
 //! follows the last slot, and is not migrated.
 //!
 //! ```text
 //! since format 6   a record may be a stub: 0xff · hash (16 bytes) · length (8). The record is then in the file
 //!                  DIR/large/SS/SLOT-HASH, where SS is the slot divided by 64 and all numbers are hexadecimal
-//! since format 7   entries may be packed into blocks
-//! since format 8   a block may be an address in the file STORE/blocks: 0xfd · offset (8) · length (4) · XXH3 (8)
-//! since format 9   a record is replaced by its header, and there are no stubs or addresses
+//! since format 8   entries may be packed into blocks, and a block may be an address in
+//!                  the file STORE/blocks: 0xfd · offset (8) · length (4) · XXH3 (8)
+//! since format 10  a record is replaced by its header, and there are no stubs or addresses
 //! ```
 
 use std::fs::{self, File};
@@ -33,7 +33,7 @@ const ADDRESS_TAG: u8 = 0xfd;
 pub(crate) enum OldLayout {
     /// Formats 1 to 8.
     Records,
-    /// Formats 9 to 12, which have today's value log.
+    /// Formats 10 and 11, which have today's value log.
     Headers,
 }
 
