@@ -71,10 +71,14 @@ impl TestLab {
     }
 
     pub(crate) fn start_with(nodes: u16, flags: &[&str]) -> TestLab {
-        let place = Place::new();
+        TestLab::start_in(Place::new(), &[&["--nodes", &nodes.to_string()], flags].concat())
+    }
+
+    /// Starts a lab in the subdirectory `lab`, which may hold a stopped one.
+    pub(crate) fn start_in(place: Place, flags: &[&str]) -> TestLab {
         let said = std::fs::File::create(place.path("said")).unwrap();
         let child = place
-            .command(&["lab", "--nodes", &nodes.to_string(), "--dir", &place.text("lab")])
+            .command(&["lab", "--dir", &place.text("lab")])
             .args(flags)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())

@@ -39,6 +39,7 @@ mod power_cuts;
 mod process_life;
 mod prompt;
 mod redis;
+mod released_data;
 mod repair;
 mod replica_changes;
 mod ring_changes;

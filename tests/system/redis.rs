@@ -26,16 +26,16 @@ use crate::lab::{TestLab, poll};
 use crate::program::{Place, Process, is_installed};
 
 /// A running `starling gateway`.
-struct Gateway {
+pub(crate) struct Gateway {
     process: Process,
-    url: String,
+    pub(crate) url: String,
     http_url: Option<String>,
     metrics_url: Option<String>,
     place: Place,
 }
 
 impl Gateway {
-    fn start(lab: &TestLab, flags: &[&str]) -> Gateway {
+    pub(crate) fn start(lab: &TestLab, flags: &[&str]) -> Gateway {
         Gateway::with_flags(&[&["--lab", lab.dir().to_str().unwrap()], flags].concat())
     }
 
