@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sets up a cluster of the last release on three Debian containers with systemd and SSH. Under load, it then upgrades it,
+# Sets up a cluster of the last release on three Debian containers with systemd and SSH, and upgrades it. Under load, it then
 # changes settings, renews and revokes certificates, and removes and reinstalls the package. The containers are on a
 # private network. Run deploy/package first, here and in a checkout of that release.
 # Needs root, and Debian's debootstrap, systemd-container, openssh-client, iproute2 and redis-tools.
@@ -86,15 +86,11 @@ retry ip netns exec host3 redis-cli -e --no-auth-warning -a "$token" set cart mi
 test "$(retry curl -fsS --noproxy '*' --cacert prod/admin/ca.pem --oauth2-bearer "$token" \
     'https://192.0.2.1:7401/v1/value?key=shop/cart')" = milk
 
-say "start the load; the new init takes over the directory, and keeps an edit"
-redis() { ip netns exec host3 redis-cli -e --no-auth-warning -a "$token" "$@"; }
-while [ ! -e stop ]; do redis -r 100 -i 0.01 incr hits || echo failed; done >replies 2>&1 &
-load=$!
+say "the new init takes over the directory, and keeps an edit"
 printf '[hints]\nreplay_batch = 99\n' >>prod/hosts/192.0.2.1/etc/n1.toml
 use_release "$packages"
 starling init prod
 printf '[limits]\nvalue_bytes_max = 100\n' >prod/settings.toml
-fails_with 'ignores settings.toml' prod/install
 
 say "the package alone restarts nothing"
 pid_of() { on "$1" systemctl show --value -p MainPID "$2"; }
@@ -103,17 +99,22 @@ for i in 1 2; do on $i 'cat >starling.deb' <"$deb"; done
 on 1 dpkg -i starling.deb
 test "$(pid_of 1 starling@n1)" = "$pid"
 
-say "a rolling upgrade stops at a host that fails, and resumes there"
+say "an upgrade names a host that fails, and the next run restarts only that host"
 on 2 'mkdir -p /run/systemd/system/starling@n3.service.d && cd "$_" && printf "[Service]\nExecStart=\nExecStart=/bin/false\n" >fail.conf'
-fails_with 'stopped at 192.0.2.2' prod/install --upgrade "$deb"
+fails_with '192.0.2.2: FAILED' prod/install --upgrade "$deb"
 WAIT=3s fails_with 'do not stop 192.0.2.3' prod/install --restart 192.0.2.3
 pid=$(pid_of 1 starling@n1)
 on 2 rm -r /run/systemd/system/starling@n3.service.d
 prod/install --upgrade "$deb"
 test "$(pid_of 1 starling@n1)" = "$pid"
-starling members finish-upgrade
 starling status | grep 'hints.replay_batch is .* 99 on n1'
 on 1 systemctl reload starling@n1
+
+say "start the load"
+redis() { ip netns exec host3 redis-cli -e --no-auth-warning -a "$token" "$@"; }
+test "$(retry redis get cart)" = milk
+while [ ! -e stop ]; do redis -r 100 -i 0.01 incr hits || echo failed; done >replies 2>&1 &
+load=$!
 
 say "change settings"
 fails_with '101 bytes' starling set long "$(printf %0101d 0)"

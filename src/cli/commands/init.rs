@@ -57,8 +57,9 @@ Examples:
   starling init prod --renew && prod/install
   starling init prod --revoke shop && prod/install
 
-  # Restart or upgrade one host at a time
-  prod/install --upgrade starling_0.6.0_amd64.deb
+  # Restart one host at a time; upgrade all hosts at once
+  prod/install --restart
+  prod/install --upgrade starling_0.7.0_amd64.deb
 
   # Run the bundles on this machine
   starling init prod --rehearse")]
