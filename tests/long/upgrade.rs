@@ -1,189 +1,295 @@
-//! A rolling upgrade from an earlier release under load, including a rollback. `.ci/full upgrade` builds the last
-//! release and runs this. For another one, `STARLING_OLD` names its binary:
+//! Upgrades clusters that run the last release. `.ci/full upgrade` builds that release and runs this. With a binary at
+//! hand:
 //!
-//! `STARLING_OLD=PATH cargo test --release --test long_upgrade -- --nocapture`
+//! `STARLING_OLD=PATH cargo test --test long_upgrade`
 #![cfg(feature = "cli")]
 #![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
 #![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
 
+#[path = "../support/cluster.rs"]
+mod cluster;
+#[path = "upgrade/install.rs"]
+mod install;
 #[path = "../support/program.rs"]
 mod program;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::process::Stdio;
 
-use async_std::task::{JoinHandle, block_on, spawn};
-use program::{Node, Place, Ran, eventually, signal, unreserved_address};
-use starling::client::{Authority, Client, ConnectOptions, Role};
+use cluster::{Cluster, all_are_there};
+use program::{Node, Place, Process, Ran, eventually, free_address, signal, wait};
+use serde_json::Value;
 
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+/// Part of the message with which this release reports a node or client that it cannot talk to.
+const REFUSAL: &str = "another release";
 
-/// Concurrent writers.
-const WRITERS: usize = 8;
+fn old_binary() -> PathBuf {
+    let path =
+        std::env::var("STARLING_OLD").expect("STARLING_OLD must be the path of the last release's binary");
+    fs::canonicalize(path).unwrap()
+}
 
-/// How many keys each writer must add before the next node is restarted.
-const KEYS_BETWEEN_RESTARTS: usize = 200;
+fn new_binary() -> PathBuf {
+    env!("CARGO_BIN_EXE_starling").into()
+}
 
-struct Cluster {
-    place: Place,
-    addresses: Vec<String>,
-    nodes: BTreeMap<&'static str, Node>,
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn stop(mut node: Node) {
+    signal(node.child.id().into(), "-TERM");
+    assert!(node.child.wait().unwrap().success(), "{}", node.log());
+}
+
+/// The complete lines of a file that a process may still be writing.
+fn json_lines_in(file: &Path) -> Vec<Value> {
+    let text = fs::read_to_string(file).unwrap();
+    let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+    lines.map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn files_in(path: &Path) -> BTreeMap<PathBuf, blake3::Hash> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| files_in(&entry.unwrap().path())).collect(),
+        Err(_) => [(path.to_owned(), blake3::hash(&fs::read(path).unwrap()))].into(),
+    }
 }
 
 impl Cluster {
-    fn start(&mut self, name: &'static str, program: &Path, flags: &[&str]) {
-        let index = NAMES.iter().position(|other| *other == name).unwrap();
-        let data = self.place.text(name);
-        let mut arguments = vec!["--data", &data, "--name", name, "--listen", &self.addresses[index]];
-        arguments.extend(flags);
-        for (seed, _) in self.addresses.iter().zip(NAMES).filter(|(_, other)| *other != name) {
-            arguments.extend(["--seed", seed]);
-        }
-        self.nodes.insert(name, self.place.node_of(program, &arguments));
-        if self.nodes.len() == NAMES.len() {
-            eventually("the node serves", || {
-                let status = self.place.run(&["status", "--json", "--connect", &self.addresses[index]]);
-                status.json_lines().iter().any(|node| node["node"] == name && node["serving"] == true)
-            });
-        }
+    fn of_old_release(flags: &[&str]) -> Cluster {
+        let addresses = Vec::from_iter((0..3).map(|_| free_address().to_string()));
+        let mut cluster = Cluster { place: Place::new(), addresses, nodes: Vec::new() };
+        let flags = [&["--found", "3"], flags].concat();
+        cluster.nodes = (0..3).map(|index| cluster.start_old(index, &flags)).collect();
+        cluster.run_old("status --wait 2m").ok();
+        cluster
     }
 
-    /// Stops a node gracefully and restarts it with `program`.
-    fn restart(&mut self, name: &'static str, program: &Path) {
-        let node = self.nodes.get_mut(name).unwrap();
-        signal(u64::from(node.child.id()), "-TERM");
-        assert!(node.child.wait().unwrap().success(), "{}", node.log());
-        let is_new = program == Path::new(env!("CARGO_BIN_EXE_starling"));
-        if !is_new {
-            // The earlier release cannot read the migrated directory, so the node is rebuilt.
-            std::fs::remove_dir_all(self.place.path(name)).unwrap();
-        }
-        self.start(name, program, if is_new { &["--found", "3"] } else { &["--recover"] });
+    fn start_old(&self, index: usize, flags: &[&str]) -> Node {
+        let name = format!("n{}", index + 1);
+        let (data, listen) = (self.place.text(&name), &self.addresses[index]);
+        let arguments = ["--data", &data, "--name", &name, "--listen", listen, "--seed", &self.addresses[0]];
+        self.place.node_of(&old_binary(), &[&arguments, flags].concat())
     }
 
-    fn set_replicas(&self, count: &str) -> Ran {
-        self.place.run(&["members", "set", "--replicas", count, "--connect", &self.addresses[0]])
+    fn command(&self, binary: &Path, line: &str) -> std::process::Command {
+        self.place.command_of(binary, &[words(line), vec!["--connect", &self.addresses[0]]].concat())
     }
 
-    fn finish_upgrade(&self) -> Ran {
-        self.place.run(&["members", "finish-upgrade", "--connect", &self.addresses[0]])
+    fn run_old(&self, line: &str) -> Ran {
+        Place::run_command(self.command(&old_binary(), line), "")
     }
 
-    fn put_field(&self) -> Ran {
-        self.place.run(&["map", "put", "cart", "eggs", "12", "--connect", &self.addresses[0]])
+    fn run_new(&self, line: &str) -> Ran {
+        Place::run_command(self.command(&new_binary(), line), "")
     }
 
-    /// Checks that this binary works as a client.
-    fn serves_client(&self, program: &Path) {
-        let mut get = self.place.command_of(program, &["get", "0-0", "--connect", &self.addresses[0]]);
-        let got = get.stdin(Stdio::null()).output().unwrap();
-        assert!(String::from_utf8_lossy(&got.stdout).contains("0-0"), "{got:?}");
+    /// Starts a command, whose output goes to a file.
+    fn spawn(&self, binary: &Path, line: &str, file: &str) -> Process {
+        let output = File::create(self.place.path(file)).unwrap();
+        Process(self.command(binary, line).stdin(Stdio::piped()).stdout(output).spawn().unwrap())
     }
 
-    fn client(&self) -> Client {
-        let authority = Authority::load_or_create(&self.place.path("config/authority")).unwrap();
-        let credentials = authority.issue_client("upgrade", Role::Admin).unwrap().credentials().unwrap();
-        let addresses: Vec<SocketAddr> =
-            self.addresses.iter().map(|address| address.parse().unwrap()).collect();
-        block_on(Client::connect(ConnectOptions::new(addresses, credentials))).unwrap()
+    /// Writes keys whose values are their names.
+    fn write_old_keys(&self, count: usize) -> Vec<String> {
+        let keys = Vec::from_iter((0..count).map(|number| format!("key-{number}")));
+        let puts = String::from_iter(keys.iter().map(|key| format!("put {key} {key} w=all\n")));
+        Place::run_command(self.command(&old_binary(), "shell"), &puts).ok();
+        keys
     }
-}
 
-/// Whether this binary is release 0.`minor`.0 or later.
-fn is_at_least(program: &Path, minor: u32) -> bool {
-    let version = Command::new(program).arg("--version").output().unwrap().stdout;
-    !(1..minor).any(|old| version.starts_with(format!("starling 0.{old}.").as_bytes()))
-}
-
-/// Adds keys until told to stop, and returns how many. Every write must commit.
-fn write(client: Client, writer: usize, is_over: Arc<AtomicBool>) -> JoinHandle<usize> {
-    spawn(async move {
-        let mut written = 0;
-        while !is_over.load(Ordering::Relaxed) {
-            let key = format!("{writer}-{written}");
-            client.put_blind(&key, key.clone()).await.unwrap_or_else(|error| panic!("{key}: {error}"));
-            written += 1;
-        }
-        written
-    })
+    /// Stops the nodes that still run, and starts all with this release.
+    fn upgrade(&mut self, flags: &[&str]) {
+        self.nodes.drain(..).for_each(stop);
+        self.nodes = (0..self.addresses.len()).map(|index| self.start(index, flags)).collect();
+        self.run_new("status --wait 2m").ok();
+    }
 }
 
 #[test]
-fn nodes_of_two_versions_serve_together() {
-    let old = PathBuf::from(
-        std::env::var("STARLING_OLD").expect("STARLING_OLD must be the path of an older binary"),
-    );
-    let new = Path::new(env!("CARGO_BIN_EXE_starling"));
-    let addresses = NAMES.map(|_| unreserved_address().to_string()).to_vec();
-    let mut cluster = Cluster { place: Place::new(), addresses, nodes: BTreeMap::new() };
-    for name in NAMES {
-        cluster.start(name, &old, &["--found", "3"]);
-    }
-    let client = cluster.client();
-    let is_over = Arc::new(AtomicBool::new(false));
-    let writers: Vec<_> =
-        (0..WRITERS).map(|writer| write(client.clone(), writer, Arc::clone(&is_over))).collect();
-    let wait_for_writes = |round: usize| {
-        let last = (round + 1) * KEYS_BETWEEN_RESTARTS;
-        eventually("clients write", || {
-            let key = format!("0-{last}");
-            block_on(client.get(&key).into_future()).is_ok_and(|reading| !reading.values().is_empty())
+fn cluster_that_is_killed_under_load_keeps_every_acknowledged_write() {
+    let mut cluster = Cluster::of_old_release(&[]);
+    let files = ["a", "b", "c", "d"];
+    let mut writers = Vec::from(files.map(|file| cluster.spawn(&old_binary(), "shell --json", file)));
+    for (writer, name) in writers.iter_mut().zip(files) {
+        let mut input = writer.0.stdin.take().unwrap();
+        // The thread ends when the writer is killed.
+        std::thread::spawn(move || {
+            (0..).try_for_each(|n: u64| write!(input, "put {name}{n} {name}{n}\nincrement hits\n"))
         });
-    };
-    // Upgrade each node, then roll the last one back and forward again.
-    let restarts = [("n1", new), ("n2", new), ("n3", new), ("n3", &*old), ("n3", new)];
-    for (round, (name, program)) in restarts.into_iter().enumerate() {
-        wait_for_writes(round);
-        cluster.restart(name, program);
-        let members = cluster.place.run(&["members", "--json", "--connect", &cluster.addresses[0]]).ok();
-        println!("{name} restarted with {}:\n{}", program.display(), members.out);
-        cluster.serves_client(&old);
-        if round == 1 {
-            let edit = cluster.put_field();
-            assert_eq!(edit.code, Some(if is_at_least(&old, 4) { 0 } else { 1 }), "{edit:?}");
-            if !is_at_least(&old, 6) {
-                for node in NAMES {
-                    let list = ["list", "--reverse", "--via", node, "--connect", &cluster.addresses[0]];
-                    cluster.place.run(&list).failed(1, "upgrade");
-                }
-            }
-            if !is_at_least(&old, 5) {
-                cluster.finish_upgrade().failed(1, "n3");
-            }
-        }
     }
-    let status = || cluster.place.run(&["status", "--connect", &cluster.addresses[0]]);
-    eventually("the cluster is healthy, and mentions the next step if there is one", || {
-        let out = status().out;
-        out.contains("verdict: healthy") && out.contains("finish-upgrade") != is_at_least(&old, 5)
+    let answers = |place: &Place| files.map(|file| json_lines_in(&place.path(file)));
+    eventually("clients write", || answers(&cluster.place).iter().all(|lines| lines.len() > 400));
+    cluster.nodes.iter_mut().for_each(|node| node.child.kill().unwrap());
+    cluster.nodes.clear();
+    drop(writers);
+
+    let (puts, increments): (Vec<_>, Vec<_>) =
+        answers(&cluster.place).concat().into_iter().partition(|answer| answer["op"] == "put");
+    let is_committed = |answer: &&Value| answer["outcome"] == "committed";
+    let keys =
+        Vec::from_iter(puts.iter().filter(is_committed).map(|put| put["key"].as_str().unwrap().to_owned()));
+    let counted = increments.iter().filter(is_committed).count();
+    assert!(keys.len() > 400 && counted > 400, "{} puts and {counted} increments", keys.len());
+
+    cluster.upgrade(&[]);
+    all_are_there(&cluster.client(), &keys);
+    let hits: usize = cluster.run_new("get hits --r all").ok().out.trim().parse().unwrap();
+    // Each writer may have had an increment in flight.
+    assert!((counted..=increments.len() + files.len()).contains(&hits), "{hits} after {counted} increments");
+}
+
+#[test]
+fn ring_change_that_was_in_progress_completes() {
+    let settings = Place::new();
+    let slow = settings.write("slow.toml", b"exchange.keys_per_second = 1");
+    let mut cluster = Cluster::of_old_release(&["--config", &slow]);
+    let keys = cluster.write_old_keys(1_000);
+    cluster.addresses.push(free_address().to_string());
+    cluster.nodes.push(cluster.start_old(3, &["--config", &slow, "--join", "manual"]));
+    eventually("n4 is known", || cluster.run_old("members add n4 --dry-run").code == Some(0));
+    let adding = cluster.spawn(&old_binary(), "members add n4", "adding");
+    eventually("n4 has some of its keys", || {
+        let statuses = cluster.run_old("status --json").json_lines();
+        let counts =
+            |node: &str| statuses.iter().find(|line| line["node"] == node).map(|line| &line["counts"]);
+        ["n1", "n2", "n3", "n4"]
+            .iter()
+            .all(|node| counts(node).is_some_and(|counts| counts["ring_changing"] == 1))
+            && counts("n4").is_some_and(|counts| (1..500).contains(&counts["keys"].as_u64().unwrap()))
     });
-    cluster.finish_upgrade().ok();
-    eventually("the upgrade is finished", || !status().out.contains("finish-upgrade"));
-    cluster.put_field().ok();
-    cluster.set_replicas("2").ok();
-    cluster.serves_client(&old);
-    for verb in ["get", "explain"] {
-        let ran = cluster
-            .place
-            .command_of(&old, &[verb, "cart", "--connect", &cluster.addresses[0]])
-            .output()
-            .unwrap();
-        assert!(String::from_utf8_lossy(&ran.stdout).contains("eggs=12"), "{ran:?}");
-    }
-    wait_for_writes(restarts.len());
-    is_over.store(true, Ordering::Relaxed);
-    let written: Vec<usize> = writers.into_iter().map(block_on).collect();
-    println!("{} keys were written", written.iter().sum::<usize>());
-    for (writer, count) in written.into_iter().enumerate() {
-        for key in (0..count).map(|number| format!("{writer}-{number}")) {
-            let reading = block_on(client.get(&key).into_future()).unwrap();
-            assert_eq!(reading.values(), [key.as_bytes()], "{key}");
-        }
-    }
-    let versions = || block_on(client.program_versions()).unwrap_or_default();
-    eventually("every node reports its version", || versions().len() == NAMES.len());
+    drop(adding);
+
+    // Nothing would admit n4 a second time.
+    cluster.upgrade(&["--join", "manual"]);
+    cluster.await_replicas();
+    assert_eq!(cluster.ring_members(), ["n1", "n2", "n3", "n4"]);
+    all_are_there(&cluster.client(), &keys);
+    cluster.members(&["leave", "n2"]).ok();
+    assert_eq!(cluster.ring_members(), ["n1", "n3", "n4"]);
+    all_are_there(&cluster.client(), &keys);
+}
+
+#[test]
+fn context_token_and_watch_cursor_stay_valid() {
+    let mut cluster = Cluster::of_old_release(&[]);
+    cluster.run_old("put fruit apple --w all").ok();
+    let context = cluster.run_old("get fruit --json").ok().json()["context"].as_str().unwrap().to_owned();
+    let watch = cluster.spawn(&old_binary(), "watch fruit --json", "old-events");
+    let events = |cluster: &Cluster, file: &str| json_lines_in(&cluster.place.path(file));
+    let cursor = || {
+        events(&cluster, "old-events").iter().find_map(|event| event["cursor"].as_str().map(str::to_owned))
+    };
+    eventually("the watch has a cursor", || cursor().is_some());
+    drop(watch);
+    let cursor = cursor().unwrap();
+    cluster.run_old("put fruit pear --w all").ok();
+    cluster.run_old("put fruit/old fig --w all").ok();
+
+    cluster.upgrade(&[]);
+    cluster.run_new(&format!("put fruit plum --context={context}")).ok();
+    assert_eq!(wait(cluster.client().get("fruit")).unwrap().values(), ["pear", "plum"]);
+    let _watch = cluster.spawn(&new_binary(), &format!("watch fruit --json --after={cursor}"), "new-events");
+    let reported = || Value::from(events(&cluster, "new-events")).to_string();
+    eventually("changes from both sides of the upgrade are reported", || {
+        reported().contains(r#"["fig"]"#) && reported().contains(r#"["pear","plum"]"#)
+    });
+    assert!(!reported().contains("reset"), "{}", reported());
+}
+
+#[test]
+fn invited_peers_start_from_their_files() {
+    let machines = [(); 4].map(|()| (Place::new(), free_address().to_string()));
+    let start = |binary: &Path, index: usize, flags: &[&str]| {
+        let place = &machines[index].0;
+        place.node_of(binary, &[&["--data", &place.text("data")], flags].concat())
+    };
+    let (first, first_address) = &machines[0];
+    let invite = |binary: &Path, index: usize| {
+        let mut command = first.command_of(binary, &["invite", "--port", "0", "--connect", first_address]);
+        let mut inviter = Process(command.stdout(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(inviter.0.stdout.take().unwrap()).lines();
+        let line = lines.next().unwrap().unwrap();
+        let peer =
+            start(binary, index, &["--listen", &machines[index].1, "--invite", words(&line).last().unwrap()]);
+        eventually("the peer joins", || inviter.0.try_wait().unwrap().is_some());
+        assert!(inviter.0.wait().unwrap().success(), "{}", peer.log());
+        peer
+    };
+    let on_first = |binary: &Path, line: &str| {
+        Place::run_command(
+            first.command_of(binary, &[words(line), vec!["--connect", first_address]].concat()),
+            "",
+        )
+    };
+    let (old, new) = (old_binary(), new_binary());
+    let mut peers = vec![start(&old, 0, &["--listen", first_address])];
+    eventually("the first peer serves", || peers[0].log().contains("serving"));
+    peers.extend([invite(&old, 1), invite(&old, 2)]);
+    assert!(on_first(&old, "status --wait 2m").ok().out.contains("3 of 3 nodes up"));
+    on_first(&old, "put fruit apple --w all").ok();
+
+    peers.drain(..).for_each(stop);
+    peers.extend([start(&new, 0, &["--listen", first_address]), start(&new, 1, &[]), start(&new, 2, &[])]);
+    assert!(on_first(&new, "status --wait 2m").ok().out.contains("3 of 3 nodes up"));
+    // Commands on a peer's machine still find that peer and its certificate.
+    assert_eq!(machines[2].0.run(&["get", "fruit", "--r", "all"]).ok().out, "apple\n");
+    peers.push(invite(&new, 3));
+    assert!(on_first(&new, "status --wait 2m").ok().out.contains("4 of 4 nodes up"));
+}
+
+#[test]
+fn old_release_refuses_an_upgraded_directory() {
+    let mut cluster = Cluster::of_old_release(&[]);
+    let keys = cluster.write_old_keys(10);
+    cluster.upgrade(&[]);
+    cluster.nodes.drain(..).for_each(stop);
+    let before = files_in(&cluster.place.path("n1"));
+    let mut node = cluster.start_old(0, &[]);
+    eventually("the node exits", || node.child.try_wait().unwrap().is_some());
+    assert!(
+        node.child.wait().unwrap().code() == Some(1) && node.log().contains("has format 14"),
+        "{}",
+        node.log()
+    );
+    assert_eq!(files_in(&cluster.place.path("n1")), before);
+    cluster.upgrade(&[]);
+    all_are_there(&cluster.client(), &keys);
+}
+
+#[test]
+fn old_node_and_old_client_are_refused_and_change_nothing() {
+    let mut cluster = Cluster::of_old_release(&[]);
+    cluster.run_old("put fruit apple --w all").ok();
+    cluster.nodes.drain(..2).for_each(stop);
+    cluster.nodes.splice(..0, [cluster.start(0, &[]), cluster.start(1, &[])]);
+    let refusals =
+        |cluster: &Cluster| cluster.nodes[0].log().lines().filter(|line| line.contains(REFUSAL)).count();
+    eventually("n1 reports the old node", || refusals(&cluster) > 0);
+    eventually("the upgraded nodes serve", || cluster.run_new("put new yes").code == Some(0));
+
+    let ask_n3 = |binary: &Path, line: &str| {
+        let arguments = [words(line), vec!["--connect", &cluster.addresses[2]]].concat();
+        Place::run_command(cluster.place.command_of(binary, &arguments), "")
+    };
+    ask_n3(&new_binary(), "put fruit pear").failed(1, REFUSAL);
+    // n3 keeps dialling while it waits for a majority.
+    assert_ne!(ask_n3(&old_binary(), "get new --via n3").code, Some(0));
+    assert_eq!(
+        ask_n3(&old_binary(), "get new --via n3 --r one --json").json()["values"],
+        Value::Array(Vec::new())
+    );
+    assert_eq!(refusals(&cluster), 1, "{}", cluster.nodes[0].log());
+
+    assert_ne!(cluster.run_old("put fruit plum").code, Some(0));
+    assert!(refusals(&cluster) <= 2, "{}", cluster.nodes[0].log());
+
+    stop(cluster.nodes.pop().unwrap());
+    cluster.nodes.push(cluster.start(2, &[]));
+    cluster.run_new("status --wait 2m").ok();
+    assert_eq!(cluster.run_new("get fruit --r all").ok().out, "apple\n");
 }
