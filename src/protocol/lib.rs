@@ -14,6 +14,8 @@ pub mod antientropy;
 mod client_load;
 pub mod disk_tracker;
 pub mod gc;
+#[cfg(test)]
+mod golden;
 pub mod hints;
 pub mod input;
 pub mod local_node;
