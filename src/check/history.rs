@@ -175,8 +175,6 @@ pub struct History {
     /// Whether an operation takes effect at most once, however often it is retried. False if node clocks
     /// differ by more than the deduplication window (the lifetime of an operation ID).
     pub retries_are_exact: bool,
-    /// Whether the cluster was upgraded from an earlier release, and so may write records without pins.
-    pub lacks_pins: bool,
     /// The exemptions that were used while the run was in progress.
     #[serde(skip)]
     pub excused: BTreeSet<Exemption>,

@@ -174,7 +174,7 @@ impl Client {
     ) -> Result<Client, ConnectError> {
         let found = cluster::discovery::find(&*platform, &options.seeds, options.deadlines.connect).await?;
         // A client that is pinned to one node contacts no other.
-        let time = match found.topology.knows_time() {
+        let time = match found.topology.knows_time {
             false if options.via.is_none() => {
                 cluster::discovery::time_of_others(&*platform, &found.topology, found.time).await
             }

@@ -16,7 +16,6 @@ use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::Moment;
 use starling_core::wire::client::{AnswerFrame, ClientFrame, Problem};
-use starling_core::wire::envelope::ProtocolVersion;
 
 pub use super::options::Settings;
 
@@ -73,8 +72,6 @@ pub struct Link {
     pub identity: String,
     /// The address that was dialled.
     pub address: SocketAddr,
-    /// The version that both sides speak.
-    pub version: ProtocolVersion,
     /// The sending half.
     pub sender: Box<dyn RequestSender>,
     /// The receiving half.

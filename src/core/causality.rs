@@ -37,7 +37,7 @@ pub use operation::{
 pub use record::{
     Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, FieldTag, Guard, IndexState,
     Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, PINS_MAX, Pin, Put, PutKind, Record,
-    RecordFormat, RecordHash, RecordSummary, Refusal, Revision, number_in,
+    RecordHash, RecordSummary, Refusal, Revision, number_in,
 };
 pub use session::{Session, is_same_session};
 pub use siblings::Sibling;

@@ -24,9 +24,6 @@ pub struct NodeConfig {
     /// Seeds are configured, but none has resolved to an address yet. The node waits for them instead of
     /// bootstrapping its own cluster.
     pub awaits_seeds: bool,
-    /// Whether a cluster that this node helps to bootstrap may start with data format 12. Only the simulator turns
-    /// this off, to get a cluster that was upgraded from an earlier release.
-    pub bootstraps_format_12: bool,
     /// The number of initial members needed to bootstrap ("found") a new cluster. If unset, a node with no
     /// data and no seeds bootstraps a single-node cluster, and a node with seeds never bootstraps.
     pub found: Option<u16>,
@@ -66,7 +63,6 @@ impl NodeConfig {
             addresses: vec![address],
             seeds: Vec::new(),
             awaits_seeds: false,
-            bootstraps_format_12: true,
             found: None,
             joins: true,
             replicas: Replicas::default(),

@@ -270,6 +270,7 @@ mod tests {
             replicas: Replicas::default(),
             members,
             time: WallTime(0),
+            knows_time: true,
             version: 1,
         }
     }

@@ -139,8 +139,8 @@ fn default_name(config: &ServerConfig, credentials: Option<&Credentials>) -> Res
         // Opening the directory reports any other error again, and can recover from it.
         Ok((None, _)) | Err(_) => {}
     }
-    // A fixed address is unique and recognisable, and still gives the same name after a disk is lost. Releases before
-    // 0.6.0 named every node after its address, so recovery always looks for that name.
+    // A fixed address is unique and recognisable, and still gives the same name after a disk is lost. A stored
+    // cluster may name any node after its address, so recovery always looks for that name.
     let is_fixed = !config.listen.ip().is_unspecified() && config.listen.port() != 0;
     Ok(if is_fixed || config.recover { config.node.name.clone() } else { Name::new(unique_name())? })
 }

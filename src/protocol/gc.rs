@@ -37,9 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{
-    Applied, Change, Compact, Record, RecordFormat, START_ERROR_MAX, VersionVector,
-};
+use starling_core::causality::{Applied, Change, Compact, Record, START_ERROR_MAX, VersionVector};
 use starling_core::config::{CLOCK_SKEW_MAX, GcConfig};
 use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
@@ -86,8 +84,6 @@ pub struct GcEnv<'a> {
     pub own: NodeId,
     /// The replicas of every slot.
     pub view: &'a RingView,
-    /// The newest record format that the ring allows.
-    pub format: RecordFormat,
     /// The GC epochs of this node's slots.
     pub epochs: &'a mut GcTable,
     /// The other members.
@@ -541,13 +537,7 @@ impl Collector {
                     self.ask(RequestPurpose::Commit, request, env.out);
                 }
                 for (key, certified) in compacted {
-                    let compact = Compact {
-                        certified,
-                        epoch,
-                        writing: writing.clone(),
-                        marks_before,
-                        format: env.format,
-                    };
+                    let compact = Compact { certified, epoch, writing: writing.clone(), marks_before };
                     let request = DiskRequest::Update { slot, key, change: Change::Compact(compact) };
                     self.ask(RequestPurpose::Commit, request, env.out);
                 }

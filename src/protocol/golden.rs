@@ -5,9 +5,9 @@ use std::fmt::Debug;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_core::causality::ClusterSecret;
+use starling_core::causality::{ClusterSecret, ContextToken, VersionVector};
 use starling_core::codec;
-use starling_core::consensus::{Ballot, Proposal, Request, Voter};
+use starling_core::consensus::{Ballot, Proposal, Request, Response, Voter};
 use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId, Place};
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::entry::{Entry, Name, Phase};
@@ -15,7 +15,7 @@ use starling_core::ring::member::{Weight, Zone};
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
-use starling_core::ring::version::{RingMembers, RingVersion, VersionedRing};
+use starling_core::ring::version::{RingDelta, RingMembers, RingVersion, VersionedRing};
 use starling_core::time::WallTime;
 use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::client::Health;
@@ -123,4 +123,26 @@ fn vote_for(value: VersionedRing) -> Voter<VersionedRing> {
 fn stored_rings_and_votes_decode() {
     assert_eq!(codec::decode_named(&pinned("ring")), Ok(changing_ring()));
     assert_eq!(codec::decode_named(&pinned("ring-vote")), Ok(vote_for(changing_ring())));
+    assert_eq!(codec::decode_named(&pinned("ring-with-flags")), Ok(changing_ring()));
+}
+
+/// Paxos must propose an accepted value again, so if such a vote were invalid, the ring could never change.
+#[test]
+fn stored_votes_for_a_record_format_can_be_completed() {
+    for name in ["vote-to-enable-maps", "vote-to-finish-upgrade"] {
+        let mut voter: Voter<VersionedRing> = codec::decode_named(&pinned(name)).unwrap();
+        let response = voter.handle(Request::Prepare { ballot: Ballot { round: 9, actor: Actor(9) } });
+        let Response::Promised { accepted: Some(Proposal { value, .. }), .. } = response else { panic!() };
+        let ring = VersionedRing::bootstrapped(RingMembers::of_ids(1..=3));
+        assert!(ring.can_precede(&value), "{name}");
+        assert_eq!(RingDelta::between(&ring, &value).unwrap().apply(&ring), Some(value));
+    }
+}
+
+#[test]
+fn tokens_repeat_the_stored_key_id() {
+    let cluster: Cluster = codec::decode(&pinned("cluster")).unwrap();
+    let token = ContextToken::seal(&VersionVector::new(), b"key", &cluster.secret);
+    assert_eq!(token.as_bytes()[1], 2);
+    assert_eq!(token.open(b"key", &cluster.secret), Ok(VersionVector::new()));
 }

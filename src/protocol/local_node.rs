@@ -2,7 +2,7 @@
 //! disk and outputs.
 
 use bytes::Bytes;
-use starling_core::causality::{Change, Record, RecordAge, RecordFormat};
+use starling_core::causality::{Change, Record, RecordAge};
 use starling_core::id::{Actor, GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -43,8 +43,6 @@ pub struct LocalSlots<'a> {
     pub gc_epochs: &'a GcTable,
     /// Slots that this node has acquired in a ring change but not yet copied.
     pub gained: &'a SlotSet,
-    /// The newest record format that the ring allows.
-    pub format: RecordFormat,
 }
 
 impl<'a> LocalSlots<'a> {
@@ -79,12 +77,6 @@ impl<'a> LocalSlots<'a> {
     #[must_use]
     pub fn age(&self, key: &[u8], epoch: GcEpoch) -> RecordAge {
         RecordAge { read: epoch, committed: self.gc_epochs.newest(Slot::of_key(key)).committed }
-    }
-
-    /// A merged record, in the format that the ring allows.
-    #[must_use]
-    pub fn storable(&self, record: Record) -> Record {
-        self.format.downgrade(record)
     }
 
     /// Builds this node's reply to a read from the record that the local disk has just returned.
@@ -209,6 +201,6 @@ impl LocalNode<'_> {
     pub fn merge(&mut self, purpose: DiskPurpose, key: &Bytes, record: RecordAtEpoch) {
         let RecordAtEpoch { record, epoch } = record;
         let age = self.slots.age(key, epoch);
-        self.update(purpose, key, Change::Merge { record, own: self.actor, age, format: self.slots.format });
+        self.update(purpose, key, Change::Merge { record, own: self.actor, age });
     }
 }

@@ -29,7 +29,6 @@ macro_rules! local_node {
                 statuses: $node.recovery.slots(),
                 gc_epochs: &$node.gc_table,
                 gained: $node.synchronisation.gained(),
-                format: $node.ring.record_format(),
             },
             peers: &$node.membership,
             disk: &mut $node.disk_tracker,
@@ -316,10 +315,11 @@ impl Node {
     /// The first message on every connection to a peer; `None` while the node is not allowed to send
     /// anything.
     #[must_use]
-    pub fn hello(&self) -> Option<Hello> {
+    pub fn hello(&self, version: &str) -> Option<Hello> {
         matches!(self.run_state, RunState::Running | RunState::Stopping).then(|| Hello {
             node: self.id(),
             name: self.config.name.clone(),
+            version: version.to_owned(),
             cluster: self.cluster(),
             incarnation: self.incarnation,
         })

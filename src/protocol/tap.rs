@@ -9,6 +9,7 @@ mod hash_tree;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use starling_core::codec;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::antientropy::AntiEntropyMessage;
@@ -107,10 +108,12 @@ impl Tap {
             self.remember(RequestKey::Node(from, id), &key, &description);
             (Some(key), description)
         };
-        let mut payload = Vec::new();
-        message.encode_payload(&mut payload);
         let sighting = sighting(party(node, from)?, party(node, to)?, key, description);
-        Some(Sighting { is_sent: from == node.id(), fingerprint: xxh3_64(&payload), ..sighting })
+        Some(Sighting {
+            is_sent: from == node.id(),
+            fingerprint: xxh3_64(&codec::encode(message)),
+            ..sighting
+        })
     }
 
     fn hash_tree_message(

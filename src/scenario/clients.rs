@@ -97,7 +97,6 @@ impl Clients {
         let mut history = History {
             replicas: scenario.replica_count(),
             replicas_change: scenario.changes_ring(),
-            lacks_pins: scenario.is_upgraded,
             retries_are_exact: !scenario.steps.iter().any(jumps),
             // The times of the losses are not known until the scenario runs, so they may affect any operation.
             lost_disks: (0..wiped.len())
@@ -409,8 +408,8 @@ impl Clients {
 
     /// Formats a page of watch changes in the syntax of `expect changes`.
     fn changes(&self, page: &ChangePage) -> Vec<String> {
-        let changed = page.changes.iter().cloned().map(KeyChange::into_parts).map(|(key, state)| {
-            format!("{}={}", self.name_of_key(&key), Vec::from_iter(values_of(&state.values)).join("+"))
+        let changed = page.changes.iter().map(|KeyChange { key, state, .. }| {
+            format!("{}={}", self.name_of_key(key), Vec::from_iter(values_of(&state.values)).join("+"))
         });
         let to_read =
             page.undecided.iter().chain(page.collected.iter().filter(|key| !page.undecided.contains(key)));

@@ -86,7 +86,6 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
     let mut scenario = Scenario {
         title: title.to_owned(),
         only_in_sim: None,
-        is_upgraded: false,
         other_keys: 0,
         nodes: 5,
         added: 0,
@@ -120,8 +119,6 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             words.literal("sim")?;
             scenario.only_in_sim = Some(words.line);
         }
-        // A lab's nodes cannot bootstrap as an earlier release does.
-        "upgraded" => (scenario.is_upgraded, scenario.only_in_sim) = (true, Some(words.line)),
         "other" => {
             words.literal("keys")?;
             let word = words.word("the number of keys")?;
@@ -192,7 +189,7 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             step.expectations.push(expectation);
         }
         _ => {
-            let what = "is not a keyword: a line must start with only, upgraded, nodes, replicas, zones, key, other, at, then or expect";
+            let what = "is not a keyword: a line must start with only, nodes, replicas, zones, key, other, at, then or expect";
             return Err(words.wrong(first, what));
         }
     }

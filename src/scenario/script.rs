@@ -26,8 +26,6 @@ pub struct Scenario {
     pub added: u16,
     /// The initial replication factor. Default 3.
     pub replicas: Replicas,
-    /// Whether the cluster was bootstrapped by an earlier release, so that it has neither maps nor format 12.
-    pub is_upgraded: bool,
     /// The number of keys that are stored before the first step, and that no step uses.
     pub other_keys: u32,
     /// The zones of the initial nodes. Default none.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_io::{Async, Timer};
 use starling_core::codec;
+use starling_core::codec;
 use starling_core::wire::client::{AnswerFrame, ClientFault, ClientFaultSource};
 use starling_transport::identity::Identity;
 use starling_transport::link::LinkSender;
@@ -59,7 +60,7 @@ pub(super) fn reply(fault: ClientFault, link: &LinkSender, frame: AnswerFrame) {
         async_std::task::spawn(async move {
             Timer::after(Duration::from_millis(millis.into())).await;
             // The client may have disconnected meanwhile.
-            let _ = link.push(|out| frame.encode(link.version(), out));
+            let _ = link.push(|out| codec::encode_into(&frame, out));
         });
     }
 }

@@ -5,18 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
+use starling_core::codec;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
-use starling_core::wire::envelope::ProtocolVersion;
-use starling_core::wire::peer::{Hello, PeerMessage, ReceivedMessage};
-use starling_core::wire::release_info::ReleaseInfo;
+use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_transport::endpoint::Endpoint;
 use starling_transport::identity::Identity;
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
 use starling_transport::tls::Protocol;
-
-use super::program_version;
 
 /// Time limit for the other side's hello.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -123,7 +120,7 @@ async fn dial(endpoint: &Endpoint, address: SocketAddr, own: Hello) -> Result<Di
     }
 }
 
-/// Sends this node's hello and version, then waits for the other side's hello, which must be its first
+/// Sends this node's hello, then waits for the other side's hello, which must be its first
 /// message. Returns that hello and any frames that arrived in the same batch.
 pub(super) async fn exchange_hellos(
     sender: &LinkSender,
@@ -131,13 +128,8 @@ pub(super) async fn exchange_hellos(
     own: &Hello,
 ) -> Result<(Hello, Vec<Bytes>), (CloseCode, String)> {
     let violation = |reason: String| (CloseCode::VIOLATION, reason);
-    let (version, message) = (sender.version(), PeerMessage::Hello(own.clone()));
-    let failed = |error| violation(format!("{error:?}"));
-    sender.push(|out| message.encode(version, out)).map_err(failed)?;
-    if version >= ProtocolVersion::V2 {
-        let release_info = ReleaseInfo { version: program_version().to_owned() };
-        sender.push(|out| release_info.encode(out)).map_err(failed)?;
-    }
+    let message = PeerMessage::Hello(own.clone());
+    sender.push(|out| codec::encode_into(&message, out)).map_err(|error| violation(format!("{error:?}")))?;
     let mut frames = Vec::new();
     let received =
         async { receiver.next_batch(&mut frames).await.map_err(|error| violation(error.to_string())) };
@@ -147,8 +139,8 @@ pub(super) async fn exchange_hellos(
     };
     future::or(received, timed_out).await?;
     let early_frames = frames.split_off(1.min(frames.len()));
-    let hello = match frames.first().map(|frame| PeerMessage::decode(version, frame)) {
-        Some(Ok(ReceivedMessage::Known(PeerMessage::Hello(hello)))) => hello,
+    let hello = match frames.first().map(|frame| codec::decode_message(frame)) {
+        Some(Ok(PeerMessage::Hello(hello))) => hello,
         _ => return Err(violation("the first message was not a valid hello".to_owned())),
     };
     match sender.identity() {

@@ -18,7 +18,6 @@ use starling_core::id::{Incarnation, NodeId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{Answer, ClientFault, Code, NodeSettings, Problem};
-use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::run_history::RunHistory;
 use starling_protocol::input::Input;
@@ -220,7 +219,7 @@ impl Driver {
     /// The first message to send on a link to a peer. `None` while the node must not communicate: before its
     /// new incarnation is durable, and after it has stopped.
     pub(super) fn hello(&self) -> Option<Hello> {
-        self.lock_unless_poisoned()?.node.hello()
+        self.lock_unless_poisoned()?.node.hello(super::program_version())
     }
 
     /// The history to send to this peer on a new link.
@@ -245,12 +244,6 @@ impl Driver {
             .membership()
             .later_process(member, incarnation)
             .map(PeerMessage::Gossip)
-    }
-
-    /// The oldest release that can follow this node's ring.
-    pub(super) fn required_release(&self) -> Release {
-        let state = self.lock_unless_poisoned();
-        state.and_then(|state| state.node.ring().map(Release::required_by)).unwrap_or(Release::V0_1)
     }
 
     /// Applies new disk options and updates the settings reported to clients.

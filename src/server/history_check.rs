@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
-use starling_core::wire::envelope::ProtocolVersion;
-use starling_core::wire::feature::Release;
+use starling_core::codec;
 use starling_core::wire::gossip::{Body, Gossip};
-use starling_core::wire::peer::{Hello, PeerMessage, ReceivedMessage};
+use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::run_history::{HistoryCheck, RunHistory};
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
 
@@ -26,18 +25,15 @@ pub(super) async fn passes(
     (sender, receiver): (&LinkSender, &mut LinkReceiver),
     frames: &mut Vec<Bytes>,
 ) -> bool {
-    if sender.version() < ProtocolVersion::V2 {
-        return true;
-    }
     let Some(own) = driver.upgrade().and_then(|driver| driver.run_history(peer.node)) else { return false };
-    let _ = sender.push(|out| own.encode(out));
+    let _ = sender.push(|out| codec::encode_into(&PeerMessage::RunHistory(own.clone()), out));
     let timed_out = async {
         async_io::Timer::after(HELLO_TIMEOUT).await;
         Err("timed out waiting for the run history".to_owned())
     };
     let name = &peer.name;
-    let (code, reason) = match future::or(receive(sender, receiver, frames), timed_out).await {
-        Ok(theirs) => match theirs.map_or(HistoryCheck::Consistent, |theirs| own.check(&theirs)) {
+    let (code, reason) = match future::or(receive(receiver, frames), timed_out).await {
+        Ok(theirs) => match own.check(&theirs) {
             HistoryCheck::Consistent => return true,
             HistoryCheck::Stale(proof) => {
                 let denial = Body::Known { nonce: own.now.nonce, boot_record: Some(proof) };
@@ -73,23 +69,13 @@ pub(super) async fn passes(
     false
 }
 
-/// Waits for the peer's history. Returns `None` if its release sends none.
-async fn receive(
-    sender: &LinkSender,
-    receiver: &mut LinkReceiver,
-    frames: &mut Vec<Bytes>,
-) -> Result<Option<RunHistory>, String> {
-    loop {
-        for frame in frames.iter() {
-            match PeerMessage::decode(sender.version(), frame) {
-                Ok(ReceivedMessage::RunHistory(history)) => return Ok(Some(history)),
-                Ok(ReceivedMessage::ReleaseInfo(info))
-                    if Release::of_peer(sender.version(), Some(&info)) >= Release::V0_5 => {}
-                _ => return Ok(None),
-            }
-        }
-        let mut more = Vec::new();
-        receiver.next_batch(&mut more).await.map_err(|error| error.to_string())?;
-        frames.append(&mut more);
+/// Waits for the peer's history, which is the first frame after its hello.
+async fn receive(receiver: &mut LinkReceiver, frames: &mut Vec<Bytes>) -> Result<RunHistory, String> {
+    if frames.is_empty() {
+        receiver.next_batch(frames).await.map_err(|error| error.to_string())?;
+    }
+    match frames.first().map(|frame| codec::decode_message(frame)) {
+        Some(Ok(PeerMessage::RunHistory(history))) => Ok(history),
+        _ => Err("the second message was not a valid run history".to_owned()),
     }
 }

@@ -429,8 +429,8 @@ pub fn stored_identity(data: &Path) -> Result<(Option<node::Identity>, Option<Cl
 }
 
 /// Returns the id of an older member that has the same name as this node. Such a member exists if this node
-/// once started without its data and joined as a new member under its old name, which only version 0.1.0
-/// allowed.
+/// once started without its data and joined as a new member under its old name, which a directory of
+/// format 1 may record.
 fn member_with_same_name(meta: &BTreeMap<MetaKey, Bytes>) -> Option<NodeId> {
     let own: node::Identity = codec::decode(meta.get(&MetaKey::Identity)?).ok()?;
     Some(Recovered::parse(meta).ok()?.namesake(own.node)?.id)

@@ -8,12 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
+use starling_core::codec;
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::time::Moment;
-use starling_core::wire::envelope::{self, ProtocolVersion};
-use starling_core::wire::feature::{FeatureLevel, Release};
 use starling_core::wire::peer::{Hello, PeerMessage};
-use starling_core::wire::release_info::ReleaseInfo;
 use starling_protocol::output::Destination;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
@@ -44,9 +42,6 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// A link is closed if nothing arrives within this time of sending. Its idle timeout is much longer.
 const DEAD_AFTER: Duration = Duration::from_secs(10);
-
-/// Releases before 0.3.0 close a link after 10 s of silence, so they are sent a message at this interval.
-const OLD_RELEASE_KEEP_ALIVE: Duration = Duration::from_secs(3);
 
 /// When two nodes dial each other simultaneously, both attempts finish within this time. If a node dials
 /// again when the existing link is older than this, the node must have abandoned that link.
@@ -91,7 +86,7 @@ struct ConnectionTable {
     /// The node that last answered at each address.
     node_at_address: BTreeMap<SocketAddr, NodeId>,
     /// The Starling version that each node reported on its latest link.
-    releases: BTreeMap<NodeId, ReleaseInfo>,
+    releases: BTreeMap<NodeId, String>,
     /// The last refusal that was logged: its reason, the peer's address, and the time.
     last_refusal: Option<(String, SocketAddr, Moment)>,
     /// The serial number of the latest link. Numbers are never reused, so a link that closes removes only
@@ -136,8 +131,6 @@ struct PendingConnection {
 /// whichever node answers at the address.
 struct PendingMessage {
     to: Option<NodeId>,
-    /// The oldest protocol version that can carry the message, and the one that it is encoded in.
-    version: ProtocolVersion,
     message: Vec<u8>,
 }
 
@@ -157,24 +150,8 @@ impl Peers {
     }
 
     /// The versions that peers have reported.
-    pub(super) fn releases(&self) -> BTreeMap<NodeId, ReleaseInfo> {
+    pub(super) fn releases(&self) -> BTreeMap<NodeId, String> {
         self.lock().releases.clone()
-    }
-
-    /// Records the version that a peer reported.
-    pub(super) fn set_release_info(&self, peer: NodeId, release_info: ReleaseInfo) {
-        self.lock().releases.insert(peer, release_info);
-    }
-
-    /// Which protocol features the cluster can use, judging by the peers with open links.
-    pub(super) fn feature_level(&self) -> FeatureLevel {
-        let table = self.lock();
-        let older = table.links.iter().filter_map(|(node, link)| {
-            let release = Release::of_peer(link.sender.version(), table.releases.get(node));
-            // Only older peers can lower the level, and asking a link whether it is open takes a lock.
-            (release < Release::NEWEST && link.sender.close_reason().is_none()).then_some((release, *node))
-        });
-        FeatureLevel::of(older)
     }
 
     /// The links to all nodes.
@@ -230,20 +207,9 @@ impl Peers {
             Destination::Node { id, .. } => (Some(id), Some(id)),
             Destination::Address(address) => (None, table.node_at_address.get(&address).copied()),
         };
-        let for_old_release = match message {
-            PeerMessage::Ring(message) if id.is_none_or(|id| table.may_be_old_release(id)) => {
-                message.without_deltas().map(PeerMessage::Ring)
-            }
-            _ => None,
-        };
-        let message = for_old_release.as_ref().unwrap_or(message);
         let mut must_enqueue = true;
         if let Some(peer_link) = id.and_then(|id| table.links.get_mut(&id)) {
-            let version = peer_link.sender.version();
-            let encode = |out: &mut Vec<u8>| message.encode(version, out);
-            if message.since() > version {
-                return;
-            }
+            let encode = |out: &mut Vec<u8>| codec::encode_into(message, out);
             let pushed = if message.is_bulk() {
                 peer_link.sender.push_bulk(encode)
             } else {
@@ -271,9 +237,7 @@ impl Peers {
         addresses.retain(|address| to.is_none_or(|to| !table.is_used_by_another_node(*address, to)));
         let Some(&first) = addresses.first() else { return };
         let Some(driver) = self.driver.get() else { return };
-        let version = message.since();
-        let pending =
-            must_enqueue.then(|| PendingMessage { to, version, message: message.to_bytes(version) });
+        let pending = must_enqueue.then(|| PendingMessage { to, message: codec::encode(message) });
         if table.enqueue_or_dial(first, now, pending) {
             async_std::task::spawn(dial_and_serve(driver.clone(), addresses, to));
         }
@@ -334,8 +298,7 @@ impl Peers {
     fn register(&self, own: &Hello, hello: &Hello, opened_by: NodeId, sender: &LinkSender) -> PeerLink {
         let now = self.clock.now().monotonic;
         let mut table = self.lock();
-        // The node may have been downgraded to a release that does not report its version.
-        table.releases.remove(&hello.node);
+        table.releases.insert(hello.node, hello.version.clone());
         table.last_serial += 1;
         let new = PeerLink {
             sender: sender.clone(),
@@ -379,13 +342,6 @@ impl Peers {
 }
 
 impl ConnectionTable {
-    /// Whether the peer runs a release before 0.3.0, or has not reported its release yet.
-    fn may_be_old_release(&self, peer: NodeId) -> bool {
-        self.releases.get(&peer).is_none_or(|release_info| {
-            Release::of_peer(ProtocolVersion::V2, Some(release_info)) < Release::V0_3
-        })
-    }
-
     /// Chooses between a new link to `peer` and the existing one, and returns the redundant one. Both nodes
     /// decide independently and reach the same result.
     fn register(&mut self, own: NodeId, peer: NodeId, new: PeerLink, now: Moment) -> Option<PeerLink> {
@@ -556,36 +512,11 @@ async fn start_link(driver: Weak<Driver>, first: Option<SocketAddr>, dialled: Di
         first.map_or_else(Vec::new, |first| table.take_pending(first))
     };
     let peer_link = peers.register(&own, &hello, own.node, &sender);
-    for PendingMessage { version, message, .. } in
-        messages.into_iter().filter(|pending| pending.to.is_none_or(|to| to == hello.node))
-    {
-        if version > sender.version() {
-            continue;
-        }
-        let _ = sender.push(|out| {
-            if version == ProtocolVersion::V1 {
-                envelope::begin_version_1(sender.version(), out);
-            }
-            out.extend_from_slice(&message);
-        });
+    for pending in messages.into_iter().filter(|pending| pending.to.is_none_or(|to| to == hello.node)) {
+        let _ = sender.push(|out| out.extend_from_slice(&pending.message));
     }
     drop(strong);
-    let keep_alive = keep_old_release_alive(&driver, hello.node, &sender, own);
-    future::or(serve(&driver, hello.node, peer_link, receiver, early_frames), keep_alive).await;
-}
-
-/// Keeps a dialled link open if the peer runs an older release, by repeating the hello, which the peer ignores.
-/// If the link were closed, the [feature level](Peers::feature_level) would overlook the peer. Never returns.
-async fn keep_old_release_alive(driver: &Weak<Driver>, peer: NodeId, sender: &LinkSender, own: Hello) {
-    let (version, hello) = (sender.version(), PeerMessage::Hello(own));
-    let is_old = |driver: Arc<Driver>| driver.peers().lock().may_be_old_release(peer);
-    loop {
-        async_io::Timer::after(OLD_RELEASE_KEEP_ALIVE).await;
-        if !driver.upgrade().is_some_and(is_old) {
-            return future::pending().await;
-        }
-        let _ = sender.push(|out| hello.encode(version, out));
-    }
+    serve(&driver, hello.node, peer_link, receiver, early_frames).await;
 }
 
 /// Passes a peer's messages to the driver until the link ends.
@@ -597,11 +528,7 @@ async fn serve(
     mut early_frames: Vec<Bytes>,
 ) {
     if let Some(driver) = driver.upgrade() {
-        let sender = &peer_link.sender;
-        if peer_frames::close_if_outdated(&driver, sender, None) {
-            early_frames.clear();
-        }
-        peer_frames::handle(&driver, peer, sender, &mut early_frames);
+        peer_frames::handle(&driver, peer, &mut early_frames);
     }
     let bulk = receiver.bulk();
     let main_stream = read_stream(driver, peer, &peer_link, &mut receiver);
@@ -650,10 +577,9 @@ async fn read_stream(
             && let Some(message) = driver.later_process(peer, peer_link.incarnation)
         {
             notified_at = Some(now);
-            let version = peer_link.sender.version();
-            let _ = peer_link.sender.push(|out| message.encode(version, out));
+            let _ = peer_link.sender.push(|out| codec::encode_into(&message, out));
         }
-        peer_frames::handle(&driver, peer, &peer_link.sender, &mut frames);
+        peer_frames::handle(&driver, peer, &mut frames);
     }
 }
 

@@ -9,7 +9,6 @@ use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFaultSource, ClientFrame, Code,
     Direction, Problem, Request,
 };
-use starling_core::wire::client_frame::{ReceivedRequest, unsupported};
 use starling_protocol::input::Input;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::faults::Faults;
@@ -78,20 +77,15 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
         let has_expired = expiry.has_passed(&sender, driver.peers().endpoint());
         let fault_port = driver.client_faults().port_for(&identity);
         for frame in frames.drain(..) {
-            let frame = match codec::sharing(&frame, |frame| ClientFrame::decode(sender.version(), frame)) {
-                Ok(ReceivedRequest::Known(frame)) => frame,
-                Ok(ReceivedRequest::Unknown { id }) => {
-                    if id != 0 {
-                        answer(&sender, id, Answer::Refused(unsupported()));
-                    }
-                    continue;
-                }
-                Err(_) => {
+            let Ok(ClientFrame { id, deadline_ms, request }) = codec::sharing(&frame, codec::decode_message)
+            else {
+                let Ok(refusal) = ClientFrame::refuse_unknown(&frame) else {
                     sender.close(CloseCode::VIOLATION, "malformed request frame");
                     break;
-                }
+                };
+                answer(&sender, refusal.id, refusal.answer);
+                continue;
             };
-            let ClientFrame { id, deadline_ms, request } = frame;
             let reply = match (required_role(&request), request) {
                 // Refuse rather than disconnect, so that the client learns the reason and knows that its
                 // writes were not applied.
@@ -104,14 +98,6 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     Answer::Refused(Problem::new(Code::Forbidden, message))
                 }
                 (_, request) if !is_in_scope(&request, &scope) => Answer::Refused(scope.refusal()),
-                (_, request)
-                    if let Some(feature) = request.feature()
-                        && let Err(problem) = driver.peers().feature_level().check(feature)
-// An outdated peer that the ring already shuts out may still have an open link.
-&& feature.since() > driver.required_release() =>
-                {
-                    Answer::Refused(problem)
-                }
                 (_, Request::Admin(request)) => admin.handle(request),
                 (_, Request::SetClientFaults(source)) => {
                     admin.set_client_faults(source, driver.client_faults())
@@ -146,7 +132,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
 }
 
 fn answer(sender: &LinkSender, id: u64, answer: Answer) {
-    let _ = sender.push(|out| AnswerFrame { id, answer }.encode(sender.version(), out));
+    let _ = sender.push(|out| codec::encode_into(&AnswerFrame { id, answer }, out));
 }
 
 /// The lowest role that may send this request.
@@ -163,7 +149,7 @@ fn required_role(request: &Request) -> Role {
         | Request::ReadLocal(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => Role::Reader,
-        Request::Write(_) | Request::InvalidWrite(_) | Request::Insert(_) => Role::Writer,
+        Request::Write(_) | Request::Insert(_) => Role::Writer,
         Request::Ring(request) if request.is_question() => Role::Reader,
         Request::Ring(_) | Request::Admin(_) | Request::SetClientFaults(_) => Role::Admin,
     }
@@ -180,8 +166,7 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
         Request::Insert(insert) => insert.entries.iter().all(|(key, _)| scope.contains(key)),
         Request::PollChanges(poll) => scope.contains(&poll.prefix),
         Request::ListKeys(list) => scope.contains_range(&list.range),
-        Request::InvalidWrite(_)
-        | Request::Topology
+        Request::Topology
         | Request::Status
         | Request::Releases
         | Request::Activity(_)

@@ -144,8 +144,7 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
         Request::DirectRead(read) => Some(&read.key),
         Request::Explain { key } => Some(key),
         Request::Insert(insert) => insert.entries.first().map(|(key, _)| key),
-        Request::InvalidWrite(_)
-        | Request::Topology
+        Request::Topology
         | Request::Status
         | Request::Admin(_)
         | Request::Releases
@@ -184,7 +183,8 @@ fn number(request: RequestId) -> String {
 
 pub(super) fn show_message(message: &PeerMessage) -> String {
     match message {
-        PeerMessage::Hello(_) => "hello".to_owned(),
+        PeerMessage::Hello(_) | PeerMessage::RunHistory(_) => "hello".to_owned(),
+        PeerMessage::SlowDisk => "slow disk".to_owned(),
         PeerMessage::Replicate { request, key, record, .. } => {
             format!("replicate{} {} {}", number(*request), show_key(key), show_record(record))
         }

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 
-use starling_core::causality::{Applied, Change, Record, RecordAge, RecordFormat};
+use starling_core::causality::{Applied, Change, Record, RecordAge};
 use starling_core::id::Actor;
 use starling_core::wire::keys::KeyRange;
 use starling_protocol::storage::log::Untrusted;
@@ -267,12 +267,8 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
     assert!((5..10).contains(&refused.unwrap()), "{refused:?}");
     assert!(disk.is_saturated());
     let merged = (200..300).take_while(|number| {
-        let change = Change::Merge {
-            record: record(1, &value(1)),
-            own: Actor(99),
-            age: RecordAge::default(),
-            format: RecordFormat::V12,
-        };
+        let change =
+            Change::Merge { record: record(1, &value(1)), own: Actor(99), age: RecordAge::default() };
         update(&mut disk, key(*number), change).1 != Applied::Refused(Refusal::Overloaded)
     });
     assert!((1..4).contains(&merged.count()), "writes from other replicas are accepted a little longer");

@@ -292,7 +292,7 @@ impl Authority {
     }
 
     /// Issues a client certificate that gives access only to the keys in `scope`. An admin's access cannot be
-    /// limited. Nodes older than 0.3.0 reject a certificate with a limited scope.
+    /// limited.
     pub fn issue_scoped_client(
         &self,
         name: &str,

@@ -28,7 +28,6 @@ use async_std::channel::{Receiver, Sender, bounded};
 use quinn::{
     ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
-use starling_core::wire::envelope::ProtocolVersion;
 
 use self::acceptor::Acceptor;
 use self::greeting::{GreetingError, close, dialler_greeting};
@@ -116,8 +115,6 @@ pub struct EndpointOptions {
     pub handshakes_unproven_max: usize,
     /// How many bytes a link queues before a push fails as *full*. The last frame may overshoot this.
     pub queued_bytes_max: usize,
-    /// The newest protocol version to offer.
-    pub newest_version: ProtocolVersion,
     /// Faults to inject into this endpoint's socket. `None` disables fault injection.
     pub faults: Option<Arc<Faults>>,
     /// The reset secret of the previous process at this address. With the secret, the endpoint can reset the
@@ -139,7 +136,6 @@ impl Default for EndpointOptions {
             handshakes_max: 512,
             handshakes_unproven_max: 64,
             queued_bytes_max: 64 << 20,
-            newest_version: ProtocolVersion::V2,
             faults: None,
             reset_secret: None,
             http3: None,
@@ -303,6 +299,7 @@ impl Endpoint {
                 handshakes: Admission::default(),
                 backlog,
                 warned_at: Mutex::default(),
+                incompatible: Mutex::default(),
             };
             async_std::task::spawn(Arc::new(acceptor).run(quinn.clone()));
         }
@@ -394,8 +391,8 @@ impl Endpoint {
             .map_err(|error| ConnectError::from_start(address, error))?;
         let failed = |error| ConnectError::from_connection(address, protocol, &self.lifetime(), error);
         let connection = connecting.await.map_err(failed)?;
-        let (identity, version) = match tls::peer_identity_and_protocol(&connection) {
-            Ok((identity, Some((_, version)))) if identity.is_node() => (identity, version),
+        let identity = match tls::peer_identity_and_protocol(&connection) {
+            Ok((identity, Some(_))) if identity.is_node() => identity,
             Ok((identity, None)) if identity.is_node() => {
                 close(&connection, CloseCode::VIOLATION, NO_PROTOCOL_REASON);
                 return Err(ConnectError::Broken { address, problem: NO_PROTOCOL_REASON.to_owned() });
@@ -421,7 +418,6 @@ impl Endpoint {
             streams,
             identity,
             protocol,
-            version,
             side: LinkSide::Dialler,
             queued_bytes_max: self.inner.options.queued_bytes_max,
             permit: (),
@@ -467,8 +463,7 @@ impl fmt::Debug for Endpoint {
 }
 
 fn server_config(credentials: &Credentials, options: &EndpointOptions) -> Result<ServerConfig, BindError> {
-    let mut config =
-        ServerConfig::with_crypto(tls::server(credentials, options.newest_version, options.http3.is_some())?);
+    let mut config = ServerConfig::with_crypto(tls::server(credentials, options.http3.is_some())?);
     config
         .transport_config(Arc::new(options.transport(LinkSide::Acceptor)))
         .max_incoming(INCOMING_MAX)
@@ -494,7 +489,7 @@ fn client_config(
     protocol: Protocol,
     quiet_keep_alive: Option<Duration>,
 ) -> Result<ClientConfig, BindError> {
-    let mut config = ClientConfig::new(tls::client(credentials, protocol, options.newest_version)?);
+    let mut config = ClientConfig::new(tls::client(credentials, protocol)?);
     let transport = match quiet_keep_alive {
         Some(keep_alive) => {
             config.initial_dst_cid_provider(Arc::new(quiet::connection_id));

@@ -15,6 +15,14 @@ use super::validity::Lifetime;
 /// The first QUIC error code that represents a TLS alert (RFC 9001, 4.8).
 const CRYPTO_ERRORS: u64 = 0x100;
 
+/// Explains a handshake in which the two sides had no protocol in common.
+pub(super) const OTHER_RELEASE: &str = concat!(
+    "it runs another release of Starling, or a different program; upgrade all nodes, gateways and Rust clients \
+     to the same release (this is ",
+    env!("CARGO_PKG_VERSION"),
+    ")"
+);
+
 /// A UDP socket could not be opened, or TLS could not be set up on it.
 #[derive(Debug, Error)]
 pub enum BindError {
@@ -121,10 +129,7 @@ pub enum ConnectError {
         address: SocketAddr,
     },
     /// The two sides have no protocol version in common.
-    #[error(
-        "{address} does not speak {}: it runs an incompatible version of Starling, or a different program",
-        protocol.name()
-    )]
+    #[error("{address} does not speak {}: {OTHER_RELEASE}", protocol.alpn())]
     WrongProtocol {
         /// The dialled address.
         address: SocketAddr,
@@ -178,13 +183,11 @@ impl ConnectError {
     ) -> ConnectError {
         let broken = |problem| ConnectError::Broken { address, problem };
         match error {
+            _ if is_other_protocol(&error) => ConnectError::WrongProtocol { address, protocol },
             ConnectionError::VersionMismatch => ConnectError::WrongProtocol { address, protocol },
             ConnectionError::LocallyClosed => ConnectError::EndpointClosed,
             // A TLS alert raised by this side.
             ConnectionError::TransportError(ref here) => match alert(here.code) {
-                Some(code) if tls::is_no_common_protocol(code) => {
-                    ConnectError::WrongProtocol { address, protocol }
-                }
                 Some(code) => {
                     let problem = match tls::is_certificate_expired(code) {
                         true => own.explain_refused_here(&here.reason),
@@ -199,9 +202,6 @@ impl ConnectError {
             ConnectionError::ConnectionClosed(ref there) => match alert(there.error_code) {
                 _ if there.error_code == TransportErrorCode::CONNECTION_REFUSED => {
                     ConnectError::Busy { address }
-                }
-                Some(code) if tls::is_no_common_protocol(code) => {
-                    ConnectError::WrongProtocol { address, protocol }
                 }
                 Some(code) if tls::is_certificate_expired(code) => {
                     ConnectError::OurCertificate { address, problem: own.explain_refused_there() }
@@ -225,9 +225,19 @@ impl ConnectError {
 
 /// Explains a handshake that failed because either side rejected the other's certificate; `None` for other failures.
 pub(super) fn explain_rejected_certificate(error: &ConnectionError) -> Option<&'static str> {
+    tls::explain_alert(alert_of(error)?)
+}
+
+/// Whether a handshake failed because the two sides have no protocol in common.
+pub(super) fn is_other_protocol(error: &ConnectionError) -> bool {
+    alert_of(error).is_some_and(tls::is_no_common_protocol)
+}
+
+/// The TLS alert that either side raised.
+fn alert_of(error: &ConnectionError) -> Option<u8> {
     match error {
-        ConnectionError::TransportError(here) => tls::explain_alert(alert(here.code)?),
-        ConnectionError::ConnectionClosed(there) => tls::explain_alert(alert(there.error_code)?),
+        ConnectionError::TransportError(here) => alert(here.code),
+        ConnectionError::ConnectionClosed(there) => alert(there.error_code),
         _ => None,
     }
 }

@@ -290,7 +290,7 @@ mod tests {
     fn only_readers_and_writers_can_have_a_scope() {
         let uri = "starling://client/writer/app/shop%2F/cart:";
         assert_eq!(parse_scoped(uri).unwrap().1.prefixes(), ["cart:", "shop/"]);
-        assert!(uri.parse::<Identity>().is_err(), "the parser of earlier releases rejects it");
+        assert!(uri.parse::<Identity>().is_err(), "parsing must not drop the scope");
         for path in
             ["client/admin/app/shop", "node/prod/n1/shop", "client/writer/app/", "client/writer/app/shop/"]
         {

@@ -30,7 +30,7 @@ pub use self::newcomer::{InviterConnection, JoinError, generate_key};
 pub const PORT_DEFAULT: u16 = 7_399;
 
 /// The ALPN name of the exchange.
-pub const ALPN: &[u8] = b"starling-invite/1";
+pub const ALPN: &[u8] = b"starling-invite/2";
 
 /// The start of every invitation's text. Its number is the version of the format.
 const PREFIX: &str = "starling1-";

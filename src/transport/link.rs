@@ -21,7 +21,6 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
-use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::frame::{
     CLIENT_REQUEST_BYTES_MAX, FrameReader, FrameTooLong, PEER_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX,
 };
@@ -129,7 +128,6 @@ struct Shared {
     connection: quinn::Connection,
     identity: Identity,
     protocol: Protocol,
-    version: ProtocolVersion,
     /// Frames queued for the main stream.
     outbox: Outbox,
     /// Frames queued for the bulk stream.
@@ -169,7 +167,6 @@ pub(super) struct LinkParts<P> {
     pub(super) streams: (SendStream, RecvStream),
     pub(super) identity: Identity,
     pub(super) protocol: Protocol,
-    pub(super) version: ProtocolVersion,
     pub(super) side: LinkSide,
     /// See [`EndpointOptions::queued_bytes_max`](super::endpoint::EndpointOptions::queued_bytes_max).
     pub(super) queued_bytes_max: usize,
@@ -186,7 +183,6 @@ impl Link {
             connection: parts.connection,
             identity: parts.identity,
             protocol: parts.protocol,
-            version: parts.version,
             outbox: Outbox::new(send_max, parts.queued_bytes_max),
             bulk: Outbox::new(send_max, parts.queued_bytes_max),
             closed_here: OnceLock::new(),
@@ -337,12 +333,6 @@ impl LinkSender {
     #[must_use]
     pub fn protocol(&self) -> Protocol {
         self.shared.protocol
-    }
-
-    /// The negotiated protocol version.
-    #[must_use]
-    pub fn version(&self) -> ProtocolVersion {
-        self.shared.version
     }
 
     /// The number of datagrams received from the other side, including bare ACKs. It keeps growing while the

@@ -12,14 +12,13 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use serde::{Deserialize, Serialize};
-use starling_core::wire::envelope::ProtocolVersion;
 use thiserror::Error;
 
 use super::certificate::{Credentials, FileRole, PeerCertificate};
 use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
 use super::{http3, validity};
 
-/// The protocol of a link. Protocol and version are negotiated in the handshake (ALPN, RFC 7301).
+/// The protocol of a link. It is negotiated in the handshake (ALPN, RFC 7301).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Protocol {
     /// Between two nodes of one cluster.
@@ -38,34 +37,17 @@ impl Protocol {
         }
     }
 
-    /// The ALPN name of version 1.
+    /// The ALPN name. Both sides must have the same one, so a new number shuts out all earlier releases.
     #[must_use]
     pub fn alpn(self) -> &'static str {
-        self.alpn_of(ProtocolVersion::V1)
-    }
-
-    /// The ALPN name of `version`.
-    #[must_use]
-    pub fn alpn_of(self, version: ProtocolVersion) -> &'static str {
-        match (self, version) {
-            (Protocol::Peer, ProtocolVersion::V1) => "starling-peer/1",
-            (Protocol::Peer, ProtocolVersion::V2) => "starling-peer/2",
-            (Protocol::Client, ProtocolVersion::V1) => "starling-client/1",
-            (Protocol::Client, ProtocolVersion::V2) => "starling-client/2",
+        match self {
+            Protocol::Peer => "starling-peer/3",
+            Protocol::Client => "starling-client/3",
         }
     }
 
-    fn from_alpn(name: &[u8]) -> Option<(Protocol, ProtocolVersion)> {
-        [Protocol::Peer, Protocol::Client]
-            .into_iter()
-            .flat_map(|protocol| ProtocolVersion::ALL.map(|version| (protocol, version)))
-            .find(|(protocol, version)| protocol.alpn_of(*version).as_bytes() == name)
-    }
-
-    /// The ALPN names of all versions up to `newest`, newest first.
-    fn offer(self, newest: ProtocolVersion) -> impl Iterator<Item = Vec<u8>> {
-        let versions = ProtocolVersion::ALL.into_iter().filter(move |version| *version <= newest);
-        versions.map(move |version| self.alpn_of(version).as_bytes().to_vec())
+    fn from_alpn(name: &[u8]) -> Option<Protocol> {
+        [Protocol::Peer, Protocol::Client].into_iter().find(|protocol| protocol.alpn().as_bytes() == name)
     }
 }
 
@@ -93,16 +75,15 @@ pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// The TLS configuration for the accepting side. Offers both protocols and picks the newest common version.
+/// The TLS configuration for the accepting side. Offers both protocols.
 /// HTTP/3 clients need no certificate, so when HTTP/3 is offered, TLS accepts diallers that have none. The
 /// endpoint must then check that diallers of the other protocols presented a certificate.
 pub(super) fn server(
     credentials: &Credentials,
-    newest: ProtocolVersion,
     offers_http3: bool,
 ) -> Result<Arc<QuicServerConfig>, TlsError> {
     let mut config = accepting(credentials, !offers_http3)?;
-    config.alpn_protocols = Protocol::Peer.offer(newest).chain(Protocol::Client.offer(newest)).collect();
+    config.alpn_protocols = vec![Protocol::Peer.alpn().into(), Protocol::Client.alpn().into()];
     config.alpn_protocols.extend(offers_http3.then(|| http3::ALPN.to_vec()));
     Ok(Arc::new(QuicServerConfig::try_from(config).map_err(TlsError::new)?))
 }
@@ -139,7 +120,6 @@ fn accepting(credentials: &Credentials, requires_certificate: bool) -> Result<Se
 pub(super) fn client(
     credentials: &Credentials,
     protocol: Protocol,
-    newest: ProtocolVersion,
 ) -> Result<Arc<QuicClientConfig>, TlsError> {
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -149,7 +129,7 @@ pub(super) fn client(
         .with_custom_certificate_verifier(Arc::new(credentials.authorities.clone()))
         .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(TlsError::new)?;
-    config.alpn_protocols = protocol.offer(newest).collect();
+    config.alpn_protocols = vec![protocol.alpn().into()];
     config.enable_early_data = false;
     config.resumption = rustls::client::Resumption::disabled();
     Ok(Arc::new(QuicClientConfig::try_from(config).map_err(TlsError::new)?))
@@ -158,7 +138,7 @@ pub(super) fn client(
 /// The other side's identity and the negotiated protocol, after the handshake.
 pub(super) fn peer_identity_and_protocol(
     connection: &quinn::Connection,
-) -> Result<(Identity, Option<(Protocol, ProtocolVersion)>), IdentityError> {
+) -> Result<(Identity, Option<Protocol>), IdentityError> {
     let certificate = peer_certificate(connection);
     let leaf = certificate.as_ref().and_then(|chain| chain.0.first()).ok_or(IdentityError::Missing)?;
     Ok((Identity::of_certificate(leaf)?, alpn(connection).as_deref().and_then(Protocol::from_alpn)))

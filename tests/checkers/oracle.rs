@@ -154,7 +154,7 @@ fn is_pinned(history: &History, id: WriteId, write: &Operation) -> bool {
                 .iter()
                 .any(|(value, dot)| *value == id && write.ending != Ending::Committed(Some(*dot)))
     };
-    !history.lacks_pins && history.retries_are_exact && !history.operations.iter().any(misses_the_pin)
+    history.retries_are_exact && !history.operations.iter().any(misses_the_pin)
 }
 
 /// The values that were returned under several dots, or committed under an unknown one.

@@ -10,6 +10,7 @@ use async_std::task::{self, JoinHandle};
 use bytes::Bytes;
 use starling::client::{Client, ConnectOptions};
 use starling::protocol::causality::{ContextToken, Dot, Sibling};
+use starling::protocol::codec;
 use starling::protocol::id::{Actor, ClusterId, Incarnation, NodeId, Place};
 use starling::protocol::ring::entry::{Entry, Name, Phase, Stage};
 use starling::protocol::ring::{Replicas, Ring, RingMember, Slot, Weight, Zone};
@@ -18,8 +19,6 @@ use starling::protocol::wire::client::{
     Answer, AnswerFrame, ClientFrame, Code, Health, MemberView, Outcome, Problem, ReadAnswer, Request,
     Status, Topology, Write, Written,
 };
-use starling::protocol::wire::client_frame::ReceivedRequest;
-use starling::protocol::wire::envelope;
 use starling::transport::{
     Authority, CloseCode, Credentials, Endpoint, EndpointOptions, Link, LinkSender, Protocol, Role,
 };
@@ -228,10 +227,7 @@ async fn serve(index: usize, mut link: Link, shared: Arc<Shared>, frozen: Arc<At
     shared.clients.lock().unwrap().push(client.clone());
     while link.receiver.next_batch(&mut payloads).await.is_ok() {
         for payload in payloads.drain(..) {
-            let ReceivedRequest::Known(frame) = ClientFrame::decode(link.sender.version(), &payload).unwrap()
-            else {
-                panic!("the client sent a request that the node does not support")
-            };
+            let frame: ClientFrame = codec::decode(&payload).unwrap();
             if frozen.load(Ordering::SeqCst) {
                 continue;
             }
@@ -251,7 +247,7 @@ async fn serve(index: usize, mut link: Link, shared: Arc<Shared>, frozen: Arc<At
 fn perform(reaction: Reaction, id: u64, sender: &LinkSender) {
     let push = move |sender: &LinkSender, answer| {
         // An error means that the client has closed the connection.
-        let _ = sender.push(|out| AnswerFrame { id, answer }.encode(sender.version(), out));
+        let _ = sender.push(|out| codec::encode_into(&AnswerFrame { id, answer }, out));
     };
     match reaction {
         Reaction::Answer(answer) => push(sender, answer),
@@ -265,10 +261,7 @@ fn perform(reaction: Reaction, id: u64, sender: &LinkSender) {
         Reaction::Silence => {}
         Reaction::HangUp => sender.close(CloseCode::DONE, "the script says so"),
         Reaction::Garbage => {
-            let _ = sender.push(|out| {
-                envelope::begin_version_1(sender.version(), out);
-                out.extend_from_slice(b"no answer at all");
-            });
+            let _ = sender.push(|out| out.extend_from_slice(b"no answer at all"));
         }
     }
 }
@@ -281,6 +274,7 @@ impl Shared {
             replicas: Replicas::THREE,
             members: self.members.lock().unwrap().clone(),
             time: NODE_TIME,
+            knows_time: true,
             version: 1,
         }
     }

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::codec;
+use starling_core::consensus::{Request, Response};
 use starling_core::id::{Actor, NodeId};
 use starling_core::planted::{self, Planted};
 use starling_core::ring::RingMember;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::version::{RingMembers, RingVersion, VersionedRing};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
@@ -344,6 +346,16 @@ fn member_that_lost_its_disk_votes_again_only_after_asking_the_others() {
     assert!(lose_a_vote().violation.unwrap().starts_with("two rings of one version"));
 }
 
+fn has_whole_ring(message: &RingMessage) -> bool {
+    matches!(
+        message,
+        RingMessage::Request { request: Request::Accept(_), .. }
+            | RingMessage::Response { response: Response::Promised { accepted: Some(_), .. }, .. }
+            | RingMessage::Versions { .. }
+            | RingMessage::Snapshot { .. }
+    )
+}
+
 /// Nodes 1 to 3 admit node 4, in versions 2 to 4.
 fn admit_a_node() -> Cluster {
     let mut cluster = Cluster::new(1);
@@ -353,7 +365,7 @@ fn admit_a_node() -> Cluster {
             let next = ring.enter_joint().or(ring.finish()).or(ring.prepare(members(1..=4)).ok());
             assert!(agreement.propose(now, next.unwrap(), &[], out));
         });
-        cluster.settle(|_, _, message| message.rings().is_empty());
+        cluster.settle(|_, _, message| !has_whole_ring(message));
     }
     cluster
 }
@@ -370,7 +382,7 @@ fn new_node_stores_all_versions_but_applies_only_the_latest() {
     cluster.network.push((
         NodeId(5),
         NodeId(1),
-        RingMessage::Join { version: RingVersion::FIRST, disk: None },
+        RingMessage::Join { version: RingVersion::FIRST, disk: DiskSpace::UNKNOWN },
     ));
     cluster.settle(|_, _, _| true);
     assert_eq!(cluster.hosts[&NodeId(5)].disk.len(), 3);

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_std::task::{JoinHandle, block_on, spawn};
 use starling::client::{Client, ConnectOptions, Incarnation, Level, Name, NodeId};
-use starling::protocol::wire::envelope::ProtocolVersion;
 use starling::protocol::wire::peer::{Hello, PeerMessage};
 use starling::transport::link::{Link, LinkError};
 use starling::transport::{Authority, Credentials, Endpoint, EndpointOptions, Protocol, Role};
@@ -131,46 +130,6 @@ impl Cluster {
             let replicates = |status: &serde_json::Value| status["slots_owned"].as_u64() > Some(0);
             self.all(nodes, "ring_changing", &0.into()) && self.statuses().iter().all(replicates)
         });
-    }
-
-    /// The rejection that a node speaking the 0.1.0 protocol receives.
-    pub(crate) fn refusal_of_an_outdated_node(&self) -> String {
-        let refusal = || {
-            let (_endpoint, mut link) = self.connect_outdated_node();
-            // The node's own hello arrives first.
-            loop {
-                if let Err(error) = block_on(link.receiver.next_batch(&mut Vec::new())) {
-                    return error;
-                }
-            }
-        };
-        // QUIC does not guarantee that a close frame arrives. After a reset, dial again, as a node does.
-        let mut refusals = std::iter::repeat_with(refusal).take(3);
-        refusals
-            .find(|error| *error != LinkError::Forgotten)
-            .expect("three connections were reset")
-            .to_string()
-    }
-
-    /// Connects to the first node as a peer that speaks only protocol version 1.
-    pub(crate) fn connect_outdated_node(&self) -> (Endpoint, Link) {
-        let authority = Authority::load_or_create(&self.place.path("config/authority")).unwrap();
-        let credentials = authority.issue_node("starling", "old").unwrap().credentials().unwrap();
-        let options = EndpointOptions { newest_version: ProtocolVersion::V1, ..EndpointOptions::default() };
-        let endpoint = Endpoint::bind("127.0.0.1:0".parse().unwrap(), &credentials, options).unwrap();
-        let hello = PeerMessage::Hello(Hello {
-            node: NodeId(1),
-            name: Name::new("old").unwrap(),
-            cluster: None,
-            incarnation: Incarnation(1),
-        });
-        block_on(async {
-            let address = self.addresses[0].parse().unwrap();
-            let link = endpoint.connect(address, Protocol::Peer).await.unwrap();
-            let encode = |out: &mut Vec<u8>| hello.encode(ProtocolVersion::V1, out);
-            link.sender.push(encode).unwrap();
-            (endpoint, link)
-        })
     }
 
     pub(crate) fn client(&self) -> Client {

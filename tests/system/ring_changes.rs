@@ -22,8 +22,6 @@ fn new_nodes_acquire_their_slots_without_failed_requests() {
     eventually("`status` shows no ring change", || {
         !cluster.place.run(&["status", "--connect", &cluster.addresses[0]]).out.contains("ring:")
     });
-    let refusal = cluster.refusal_of_an_outdated_node();
-    assert!(refusal.contains("upgrade it"), "{refusal}");
 }
 
 #[test]

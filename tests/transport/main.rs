@@ -5,7 +5,6 @@
 mod faults;
 mod invitations;
 mod raw;
-mod versions;
 
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -209,7 +208,7 @@ fn client_links_have_no_bulk_stream() {
             assert_eq!(sender.push_bulk(|out| out.push(1)), Err(PushError::Closed));
         }
         // A client that tries to open the bulk stream anyway is not allowed to.
-        let raw = raw::RawEndpoint::client(b"starling-client/1");
+        let raw = raw::RawEndpoint::client(Protocol::Client.alpn().as_bytes());
         let (connection, _send, _receive) = raw.connect_and_greet(server.local_address()).await;
         let opened = async { connection.open_uni().await.is_ok() };
         let timed_out = async {
@@ -267,7 +266,7 @@ fn push_fails_for_long_frames_and_for_a_full_queue() {
 fn received_over_long_frame_closes_the_link() {
     run(async {
         let server = node("n1");
-        let raw = raw::RawEndpoint::client(b"starling-client/1");
+        let raw = raw::RawEndpoint::client(Protocol::Client.alpn().as_bytes());
         let (connection, mut send, _receive) = raw.connect_and_greet(server.local_address()).await;
         let mut link = server.accept().await.unwrap();
         let mut stream = Vec::new();
@@ -317,7 +316,7 @@ fn links_without_a_greeting_are_closed_with_a_reason() {
         // Long enough for the handshakes that have to succeed.
         let handshake_timeout = Duration::from_secs(2);
         let server = node_with("n1", EndpointOptions { handshake_timeout, ..EndpointOptions::default() });
-        let raw = raw::RawEndpoint::client(b"starling-client/1");
+        let raw = raw::RawEndpoint::client(Protocol::Client.alpn().as_bytes());
         // One connection without a stream, and one whose stream does not start with a greeting.
         let idle = raw.connection(server.local_address()).await.unwrap();
         let malformed = raw.connection(server.local_address()).await.unwrap();
@@ -364,7 +363,7 @@ fn stalled_handshakes_at_the_limit_make_room_for_a_new_dialler() {
         let handshake_timeout = Duration::from_secs(3_600);
         let options = EndpointOptions { handshakes_max: 2, handshake_timeout, ..EndpointOptions::default() };
         let server = node_with("n1", options);
-        let raw = raw::RawEndpoint::client(b"starling-client/1");
+        let raw = raw::RawEndpoint::client(Protocol::Client.alpn().as_bytes());
         // Neither connection starts the transport handshake.
         let oldest = raw.connection(server.local_address()).await.unwrap();
         let newer = raw.connection(server.local_address()).await.unwrap();
@@ -435,7 +434,7 @@ fn certificates_from_another_ca_are_rejected_by_both_sides() {
         let raw = raw::RawEndpoint::new(
             &OTHER_AUTHORITY.issue_client("shop", Role::Admin).unwrap(),
             AUTHORITY.certificate_pem(),
-            b"starling-client/1",
+            Protocol::Client.alpn().as_bytes(),
         );
         // In TLS 1.3 the dialler's handshake completes before the server rejects it.
         let connection = raw.connection(server.local_address()).await.unwrap();

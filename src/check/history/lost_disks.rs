@@ -62,7 +62,6 @@ impl History {
                 replica_counts: self.replica_counts.clone(),
                 replicas_change: self.replicas_change,
                 retries_are_exact: self.retries_are_exact,
-                lacks_pins: self.lacks_pins,
                 withheld: self.withheld,
                 operations,
                 lost_disks: self.lost_disks.iter().filter(|disk| disk.from < time).cloned().collect(),

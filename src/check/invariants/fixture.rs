@@ -20,6 +20,13 @@ pub struct HistoryBuilder {
 }
 
 impl HistoryBuilder {
+    /// Lowers the write at `index` to one replica, so that it has no pin.
+    pub fn unpin(&mut self, index: usize) {
+        if let Action::Write { w, .. } = &mut self.history.operations[index].action {
+            *w = Level::One;
+        }
+    }
+
     pub fn new(replicas: usize) -> HistoryBuilder {
         let collected = Some(Default::default());
         let history = History { replicas, retries_are_exact: true, collected, ..History::default() };

@@ -114,7 +114,7 @@ mod tests {
             builder.unknown_put(id, &[], 33..34);
         });
         assert_eq!(check(&builder.history).len(), 1, "the retry has pinned its mark");
-        builder.history.lacks_pins = true;
+        builder.unpin(0);
         assert_eq!(check(&builder.history), []);
     }
 }

@@ -146,7 +146,7 @@ mod tests {
             }
             builder.read_of(Level::All, &[1], 60..70);
             assert_eq!(check(&builder.history).len(), 1, "the write is pinned");
-            builder.history.lacks_pins = true;
+            builder.unpin(0);
             assert_eq!(check(&builder.history).len(), violations, "{others}");
         }
     }
@@ -168,7 +168,7 @@ mod tests {
             let start = overwritten_at * second;
             builder.put(1, &[], 0..10).put(2, &[1], start..start + 10);
             builder.read_of(Level::All, &[1, 2], 70 * second..71 * second);
-            builder.history.lacks_pins = true;
+            builder.unpin(0);
             assert_eq!(check(&builder.history).len(), expected, "overwritten at {overwritten_at} s");
         }
     }

@@ -203,7 +203,7 @@ mod tests {
             seen.values[0].1 = dot(9);
         }
         assert_eq!(check(&builder.history).len(), 1, "a majority read meets the pin");
-        builder.history.lacks_pins = true;
+        builder.unpin(0);
         assert_eq!(check(&builder.history), []);
     }
 

@@ -204,7 +204,7 @@ impl<'a> Writes<'a> {
 }
 
 fn pinned(history: &History, operations: &[usize]) -> BTreeSet<WriteId> {
-    if history.lacks_pins || !history.retries_are_exact {
+    if !history.retries_are_exact {
         return BTreeSet::new();
     }
     let writes = operations.iter().filter_map(|&index| history.operations[index].as_write(index));

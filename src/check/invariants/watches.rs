@@ -356,8 +356,7 @@ mod tests {
     fn superseded_value_may_return_only_as_a_forgotten_retry() {
         let is_reported = |later_writes: u64, returned_as| {
             let mut builder = HistoryBuilder::new(3);
-            builder.history.lacks_pins = true;
-            builder.put(1, &[], 0..10).read(&[1], 11..12).put(5, &[1], 20..30);
+            builder.put(1, &[], 0..10).read(&[1], 11..12).put(5, &[1], 20..30).unpin(0);
             for id in 0..later_writes {
                 builder.unknown_put(200 + id, &[], 40..50);
             }

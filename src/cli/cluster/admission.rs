@@ -4,7 +4,6 @@ use futures_lite::future::block_on;
 use starling_client::{Client, Health, MemberView, Phase, Stage, Status, Topology};
 use starling_core::wire::client::RingRequest;
 use starling_core::wire::count::Count;
-use starling_core::wire::ring::RingWait;
 
 use super::ring_change::ask;
 use super::status::ask_nodes;
@@ -20,8 +19,8 @@ pub(crate) struct Settled {
 /// Fails while new nodes are joining. Nodes that wait for an operator or for a third node do not count.
 pub(crate) fn check_settled(client: &Client) -> Result<Settled, String> {
     let mut leader = None;
-    // A node of 0.1.0, or one without a cluster, does not answer this.
-    let waits_for = ask(client, &mut leader, &RingRequest::QUESTION).ok().and_then(|answer| answer.waits_for);
+    // This only finds the leader. A node without a cluster knows none.
+    let _ = ask(client, &mut leader, &RingRequest::QUESTION);
     let of_leader = leader.as_ref().and_then(|leader| block_on(client.topology_of(leader)).ok());
     let mut topology =
         of_leader.map_or_else(|| block_on(client.topology()), Ok).map_err(|error| error.to_string())?;
@@ -41,8 +40,6 @@ pub(crate) fn check_settled(client: &Client) -> Result<Settled, String> {
     let asking = answers.iter().filter(|(_, answer)| asks(answer)).count();
     if asking > usize::from(members(&topology).len() == 1)
         || answers.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|status| status.slots_owned > 0))
-        // Releases before 0.6.0 do not report that they are asking.
-        || waits_for == Some(RingWait::FurtherNewcomers)
     {
         return Err(format!("new nodes are joining: {}", names(&newcomers)));
     }

@@ -174,10 +174,8 @@ impl ReplicaStates {
             return Some("the ring is changing".to_owned());
         }
         // The number of dirty slots (slots whose replicas may differ) is a poor signal, because under write
-        // load some keys differ at any given moment. It is used only for 0.1.0 nodes, which report nothing
-        // better.
-        let pending =
-            |status: &Status| status.count(Count::ExchangePeersPending).unwrap_or(status.dirty.len() as u64);
+        // load some keys differ at any given moment.
+        let pending = |status: &Status| status.count(Count::ExchangePeersPending).unwrap_or_default();
         let mut others = self.statuses().filter(|status| !ignored.contains(&status.node));
         let behind = others.find(|status| pending(status) > ignored.len() as u64)?;
         Some(format!("{} is still comparing its data with other replicas", behind.name))

@@ -69,21 +69,9 @@ pub(crate) fn wait_text(client: &Client, statuses: &Answers, wait: Option<&RingW
     let names = NodeNames::of_members(&client.members());
     match wait {
         Some(RingWait::Copying(_)) if CopyProgress::of(statuses).is_paused => {}
-        Some(wait @ RingWait::Silent(node)) if runs_first_release(statuses, *node) => {
-            reasons.push(format!(
-                "{}, because it runs Starling 0.1.0; upgrade it",
-                wait.text(|node| names.of(node))
-            ));
-        }
         wait => reasons.extend(wait.map(|wait| wait.text(|node| names.of(node)))),
     }
     (!reasons.is_empty()).then(|| reasons.join("; "))
-}
-
-/// Every release after 0.1.0 reports whether the ring is changing.
-fn runs_first_release(statuses: &Answers, node: NodeId) -> bool {
-    let mut statuses = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
-    statuses.any(|status| status.node == node && status.count(Count::RingChanging).is_none())
 }
 
 /// Describes the ring change in progress: its stage, which nodes join or leave, how much has been copied, and

@@ -24,9 +24,6 @@ A map lives in one key, and has up to 512 fields. A set is a map whose values ar
 stays writable on each side of a partition that has one of its replicas. Afterwards every addition is there, a \
 removed field stays removed, and a put wins over a concurrent removal. `starling delete` removes the whole map.
 
-A cluster's first edit enables maps. It needs a majority of all members, and from then on nodes older than 0.4.0 \
-cannot connect.
-
 Examples:
   starling map put cart:7 eggs 12 --lab ./lab
   starling map remove cart:7 milk --w one --lab ./lab

@@ -2,7 +2,6 @@
 
 mod address;
 mod change;
-mod finish_upgrade;
 mod leader;
 pub(crate) mod matrix;
 mod ok_to_stop;
@@ -70,7 +69,6 @@ pub(crate) struct MembersArgs {
 enum MembersCommand {
     #[command(flatten)]
     Change(change::Change),
-    FinishUpgrade(finish_upgrade::FinishUpgradeArgs),
     OkToStop(ok_to_stop::OkToStopArgs),
 }
 
@@ -78,7 +76,6 @@ impl MembersArgs {
     pub(crate) fn run(self) -> CommandResult {
         match self.command {
             Some(MembersCommand::Change(change)) => return change.run(),
-            Some(MembersCommand::FinishUpgrade(finish)) => return finish.run(),
             Some(MembersCommand::OkToStop(check)) => return check.run(),
             None => {}
         }
@@ -201,6 +198,7 @@ mod tests {
             replicas: Replicas::THREE,
             members: vec![member(10), MemberView { health: Health::Down, reachable: false, ..member(2) }],
             time: WallTime(0),
+            knows_time: true,
             version: 1,
         }
     }
@@ -214,11 +212,11 @@ mod tests {
 
     #[test]
     fn json_has_one_object_per_member() {
-        let programs = BTreeMap::from([(NodeId(2), "0.1.0 (0a1b2c3d4e)".to_owned())]);
+        let programs = BTreeMap::from([(NodeId(2), "1.2.3 (0a1b2c3d4e)".to_owned())]);
         let first = render(&topology(), &programs, true).lines().next().unwrap().to_owned();
         assert_eq!(
             first,
-            r#"{"node":"n2","id":"0000000000000002","addresses":["127.0.0.1:7000"],"health":"down","reachable":false,"stage":"active","zone":"default","weight":1,"incarnation":3,"version":"0.1.0 (0a1b2c3d4e)"}"#
+            r#"{"node":"n2","id":"0000000000000002","addresses":["127.0.0.1:7000"],"health":"down","reachable":false,"stage":"active","zone":"default","weight":1,"incarnation":3,"version":"1.2.3 (0a1b2c3d4e)"}"#
         );
     }
 }

@@ -9,8 +9,6 @@ use std::time::Duration;
 use starling_core::latency::Stall;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
-use starling_core::wire::client_frame::unsupported;
-use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 
 use super::latency::{Distance, RequestKind, ResponseTimes, Responses};
@@ -36,7 +34,6 @@ const DIRECT_READ_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Connection {
     sender: Box<dyn RequestSender>,
-    version: ProtocolVersion,
     state: Mutex<State>,
 }
 
@@ -74,7 +71,7 @@ pub(crate) struct ConnectionLoad {
     pub(crate) responses: Responses,
     /// See [`Stall`].
     pub(crate) is_stalled: bool,
-    /// Whether the protocol version supports direct reads and the node has not declined one recently.
+    /// Whether the node has not declined a direct read recently.
     pub(crate) takes_direct_reads: bool,
 }
 
@@ -132,8 +129,7 @@ impl Connection {
             distance: Distance::new(link.sender.shortest_round_trip(), is_probably_near),
             distance_at: now,
         };
-        let connection =
-            Arc::new(Connection { sender: link.sender, version: link.version, state: Mutex::new(state) });
+        let connection = Arc::new(Connection { sender: link.sender, state: Mutex::new(state) });
         let (reader, clock, sizes) = (Arc::clone(&connection), Arc::clone(platform), Arc::clone(sizes));
         platform.spawn(Box::pin(async move {
             let problem = reader.read(link.receiver, &*clock, &sizes).await;
@@ -155,13 +151,6 @@ impl Connection {
         let deadline_ms = remaining_ms(now, attempt.deadline);
         if let Some(problem) = reason_not_to_send(&attempt.request, deadline_ms) {
             attempt.fail(problem);
-            return None;
-        }
-        if self.version < attempt.request.since() {
-            // The node's protocol version is too old to decode this request, so refuse it on the node's
-            // behalf.
-            let reply = Reply::Answer(Answer::Refused(unsupported()));
-            attempt.replies.send(AttemptReply { attempt: attempt.number, reply });
             return None;
         }
         let id = {
@@ -238,8 +227,7 @@ impl Connection {
         if now.since(state.distance_at) >= DISTANCE_INTERVAL {
             (state.distance.measured, state.distance_at) = (self.sender.shortest_round_trip(), now);
         }
-        let takes_direct_reads = self.version > ProtocolVersion::V1
-            && state.declined_at.is_none_or(|at| now >= at + DIRECT_READ_PAUSE);
+        let takes_direct_reads = state.declined_at.is_none_or(|at| now >= at + DIRECT_READ_PAUSE);
         ConnectionLoad {
             pending: state.pending.len(),
             distance: Some(state.distance.get()),

@@ -82,7 +82,7 @@ pub(crate) async fn time_of_others(
     let ask = |address| async move {
         let other = ask_for_topology(platform, address, until).await.map_err(drop)?;
         lock(clocks).push(other.time);
-        other.topology.knows_time().then_some(other.time).ok_or(())
+        other.topology.knows_time.then_some(other.time).ok_or(())
     };
     let attempts = Vec::from_iter(addresses.take(TIME_SOURCES_MAX).map(ask));
     let first = async { first_success(attempts, || platform.sleep(Duration::ZERO)).await.ok() };

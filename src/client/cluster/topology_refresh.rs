@@ -105,7 +105,7 @@ async fn adopt(
     is_authority: bool,
 ) -> Result<(), Problem> {
     let (node, is_alone) = (topology.node, topology.members.len() == 1 && topology.cluster.is_some());
-    let trust = match topology.knows_time() {
+    let trust = match topology.knows_time {
         _ if is_authority || is_alone => Trust::Authority,
         true => Trust::Claimed,
         false => Trust::OwnClock,

@@ -66,7 +66,7 @@ impl Get {
     /// * `ConnectOptions::via` is set, or `ConnectOptions::hedge` is false;
     /// * the nearest replicas are not connected yet, or are not a majority, as when each site has one;
     /// * more writes than reads are in flight, because sending them together keeps the batches large;
-    /// * too few replicas are eligible. A replica is not eligible if it runs 0.1.0, or has declined a direct read in
+    /// * too few replicas are eligible. A replica is not eligible if it has declined a direct read in
     ///   the last 200 ms, for example because the key is a compare-and-set key or a ring change is moving it.
     pub fn coordinated(mut self) -> Get {
         self.options.coordinated = true;

@@ -50,16 +50,13 @@ impl Client {
 
     /// Asks one node which Starling version each node runs. The node to ask is chosen as for
     /// [`topology`](Client::topology).
-    ///
-    /// Nodes running 0.1.0 do not report their version, and the call fails if it reaches one of them.
     pub async fn program_versions(&self) -> Result<BTreeMap<NodeId, String>, AskError> {
         let extract = |answer| match answer {
             Answer::Releases(releases) => Some(releases),
             _ => None,
         };
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
-        let releases = self.ask(target, Request::Releases, extract).await?;
-        Ok(releases.nodes.into_iter().map(|node| (node.node, node.release_info.version)).collect())
+        self.ask(target, Request::Releases, extract).await
     }
 
     /// Fetches the versioned ring from the named node, or from any node. If that node is the leader for ring

@@ -75,7 +75,7 @@ impl List {
         self
     }
 
-    /// Lists the same keys in descending order. All nodes must run 0.6.0 or later.
+    /// Lists the same keys in descending order.
     pub fn reverse(mut self) -> List {
         self.range.reverse = true;
         self

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::codec;
 use starling_core::wire::client::{AnswerFrame, ClientFrame, Code, Problem};
 use starling_transport::Identity;
 use starling_transport::link::{self, CloseCode, LinkError, LinkReceiver, LinkSender, PushError};
@@ -18,7 +19,6 @@ pub(super) fn adapt(link: link::Link) -> Link {
         },
         identity: link.identity().to_string(),
         address: link.remote_address(),
-        version: link.sender.version(),
         sender: Box::new(link.sender.clone()),
         receiver: Box::new(Decoder { sender: link.sender, receiver: link.receiver, payloads: Vec::new() }),
     }
@@ -26,7 +26,7 @@ pub(super) fn adapt(link: link::Link) -> Link {
 
 impl RequestSender for LinkSender {
     fn send(&self, frame: ClientFrame) -> Result<(), Problem> {
-        self.push(|out| frame.encode(self.version(), out)).map_err(|error| match error {
+        self.push(|out| codec::encode_into(&frame, out)).map_err(|error| match error {
             PushError::Closed => Problem::new(Code::Connection, "the connection was just closed"),
             PushError::Full => Problem::new(
                 Code::Overloaded,
@@ -61,7 +61,7 @@ impl AnswerReceiver for Decoder {
         Box::pin(async move {
             receiver.next_batch(payloads).await.map_err(|error| link_problem(sender, &error))?;
             for payload in payloads.drain(..) {
-                frames.extend(AnswerFrame::decode(sender.version(), &payload).map_err(|error| {
+                frames.push(codec::decode_message(&payload).map_err(|error| {
                     // Later responses cannot be trusted either, so close the link. The node can be redialled.
                     LinkSender::close(sender, CloseCode::VIOLATION, "cannot decode a response");
                     let message =

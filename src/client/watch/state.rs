@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::expiries::{Expiries, first_expiry};
 use super::filter::{Order, OrderFilter};
 use starling_core::time::WallTime;
-use starling_core::wire::changes::{ChangePage, Checkpoint, PollChanges, WatchCursor};
+use starling_core::wire::changes::{ChangePage, Checkpoint, KeyChange, PollChanges, WatchCursor};
 use starling_core::wire::client::ReadAnswer;
 use starling_core::wire::keys::{KEYS_MAX, KeyRange, ListKeys, ListedKeys};
 
@@ -92,9 +92,7 @@ impl WatchState {
             self.reset();
         }
         let mut changes = Vec::new();
-        for mut change in page.changes {
-            let lineage = change.lineage.take();
-            let (key, state) = change.into_parts();
+        for KeyChange { key, state, lineage } in page.changes {
             let order = self.filter.admit_logged(&key, &state, lineage);
             if self.record(&key, &state, order) {
                 changes.push((key, state));

@@ -56,7 +56,7 @@ fn watch() -> WatchState {
 
 /// Whether a logged state is delivered.
 fn log(watch: &mut WatchState, state: ReadAnswer, lineage: Option<Lineage>) -> bool {
-    !watch.on_page(ChangePage { changes: vec![KeyChange::new(KEY, state, lineage)], ..page(0) }).is_empty()
+    !watch.on_page(ChangePage { changes: vec![KeyChange { key: KEY, state, lineage }], ..page(0) }).is_empty()
 }
 
 fn plain(watch: &mut WatchState, values: &[u64], context: &[u64]) -> bool {
@@ -85,7 +85,7 @@ fn register_that_forgets_a_writer_does_not_go_backwards() {
     assert!(!register(watch, 21, &[13, 21]) && !register(watch, 31, &[31]) && !reads(watch));
     assert!(read(watch, state(&[52], &[52])));
     assert!(!register(watch, 41, &[41]));
-    assert!(!log(watch, state(&[41], &[41]), None), "from a node of version 0.2.0");
+    assert!(!log(watch, state(&[41], &[41]), None), "without a lineage");
     assert!(register(watch, 61, &[61]));
 }
 

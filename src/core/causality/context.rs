@@ -18,8 +18,8 @@ use crate::rng::Rng;
 /// holders of a node certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSecret {
-    /// Normally 1; see [`Cluster::with_format_12`](crate::wire::gossip::Cluster::with_format_12). The id does not
-    /// select a secret: while secrets are being rotated, a node verifies a token by trying each of them in turn.
+    /// 1 in a new secret, but 2 in some stored ones. Every token repeats the id, so changing it would invalidate
+    /// them. The id does not select a secret: while secrets are being rotated, a node tries each of them in turn.
     pub key_id: u8,
     key: [u8; 32],
 }
@@ -106,8 +106,7 @@ impl Keyring<'_> {
 /// bytes, little-endian), the encoded version vector, and the first 16 bytes of a keyed BLAKE3 hash of
 /// everything before.
 ///
-/// The token may continue with the encoded marks of uncommitted writes and a second such hash. Releases before
-/// 0.4.0 would reject that part, so the wire encoding sends it separately.
+/// The token may continue with the encoded marks of uncommitted writes and a second such hash.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ContextToken(Bytes);
 
@@ -189,19 +188,11 @@ impl ContextToken {
         encoded.and_then(|encoded| codec::decode(encoded).ok()).unwrap_or_default()
     }
 
-    /// Splits the token into a valid token without marks, and the remaining bytes.
+    /// A valid token for the same context, without the marks.
     #[doc(hidden)]
     #[must_use]
-    pub fn split(&self) -> (ContextToken, Bytes) {
-        let at = self.marks_start();
-        (ContextToken(self.0.slice(..at)), self.0.slice(at..))
-    }
-
-    /// The inverse of [`split`](ContextToken::split).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn join(self, rest: &[u8]) -> ContextToken {
-        if rest.is_empty() { self } else { ContextToken([&self.0, rest].concat().into()) }
+    pub fn without_marks(&self) -> ContextToken {
+        ContextToken(self.0.slice(..self.marks_start()))
     }
 
     /// Where the first MAC ends. The length of the token, if it has no marks or is malformed.
@@ -270,17 +261,14 @@ mod tests {
         let long = keyring.add_marks(short.clone(), &marks);
         assert_eq!((keyring.open(&long, b"k"), long.peek()), (Ok(context()), Some(context())));
         assert_eq!((short.marks(), long.marks()), (Vec::new(), marks));
-        let (first, rest) = long.split();
-        assert_eq!(first, short);
-        assert_eq!(first.join(&rest), long);
+        assert_eq!(long.without_marks(), short);
         for at in 0..long.0.len() {
             let mut bytes = long.0.to_vec();
             bytes[at] ^= 1;
             for broken in [ContextToken(bytes.into()), ContextToken(long.0.slice(..at))] {
                 assert_eq!(keyring.open(&broken, b"k").is_ok(), broken == short);
                 assert!(broken.marks().len() <= 2);
-                let (first, rest) = broken.split();
-                assert_eq!(first.join(&rest), broken);
+                assert!(broken.0.starts_with(&broken.without_marks().0));
             }
         }
     }

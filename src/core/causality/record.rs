@@ -16,7 +16,6 @@ mod counter;
 mod due_time;
 mod encoding;
 mod expiry;
-mod format;
 mod hash;
 mod late_increments;
 mod map;
@@ -35,7 +34,6 @@ pub use compaction::Compact;
 pub use counter::number_in;
 use encoding::DecodedParts;
 use expiry::Expiry;
-pub use format::RecordFormat;
 pub use hash::RecordHash;
 use late_increments::LateIncrements;
 pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
@@ -122,20 +120,10 @@ pub enum Change {
         own: Actor,
         /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
-        /// The newest format that the result may use.
-        format: RecordFormat,
     },
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
     /// replicas agreed, unless it only releases pins.
     Compact(Compact),
-}
-
-impl Change {
-    /// A merge whose result may use the newest format.
-    #[must_use]
-    pub fn merge(record: Record, own: Actor, age: RecordAge) -> Change {
-        Change::Merge { record, own, age, format: RecordFormat::V12 }
-    }
 }
 
 /// The result of a [`Change`].
@@ -245,8 +233,19 @@ impl Record {
         self.parts.siblings.is_dead(dot)
     }
 
-    /// [`Record::apply`], before any downgrade for older nodes.
-    fn apply_change(change: &Change, stored: Option<&Record>) -> Applied {
+    /// Whether the record has only values and deletions: no expiry, counter, register, map or retained mark.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        let has_kind = self.has_expiry() || self.is_counter() || self.has_ballots() || self.is_map();
+        !has_kind && self.parts.late.is_none() && self.parts.retained.is_empty()
+    }
+
+    /// Applies a change to the stored record. `None` means that the key is absent, which is treated as an empty
+    /// record.
+    ///
+    /// Every change to a stored record goes through this function, on both the real and the simulated disk.
+    #[must_use]
+    pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
         let current = || stored.cloned().unwrap_or_default();
         match change {
             Change::Put(put) => Record::apply_put(put, stored),

@@ -32,6 +32,11 @@ pub(crate) struct SharedBytes(pub(crate) Bytes);
 
 impl SharedBytes {
     /// For `#[serde(deserialize_with)]`.
+    pub(crate) fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+        Ok(SharedBytes::deserialize(deserializer)?.0)
+    }
+
+    /// For `#[serde(deserialize_with)]`.
     pub(crate) fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D::Error> {
         Ok(Option::<SharedBytes>::deserialize(deserializer)?.map(|shared| shared.0))
     }

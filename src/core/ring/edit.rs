@@ -6,7 +6,6 @@ use thiserror::Error;
 use super::member::{RingMember, Weight, Zone};
 use super::replicas::{ReplicaChange, Replicas};
 use super::version::{BadRingChange, RingMembers, RingStage, VersionedRing};
-use crate::causality::RecordFormat;
 use crate::id::NodeId;
 
 /// One change requested by an operator. Several edits can be combined into one ring change. Edits are
@@ -46,8 +45,6 @@ pub enum RingEdit {
     },
     /// Changes the replication factor. Of several such edits, the last one counts.
     Replicas(Replicas),
-    /// Enables the newest record format, which shuts out earlier releases. It takes a ring version of its own.
-    FinishUpgrade,
 }
 
 impl RingEdit {
@@ -61,7 +58,6 @@ impl RingEdit {
                 self.leaving().is_some_and(|node| ring.is_retired(node))
             }
             RingEdit::Set { .. } => true,
-            RingEdit::FinishUpgrade => ring.record_format() >= RecordFormat::V12,
             RingEdit::Replicas(count) => ring.replicas(initial) == *count && ring.replica_change().is_none(),
         }
     }
@@ -79,9 +75,7 @@ impl RingEdit {
             RingEdit::Remove { node, .. }
             | RingEdit::GiveUp { node }
             | RingEdit::Replace { old: node, .. } => Some(*node),
-            RingEdit::Add { .. } | RingEdit::Set { .. } | RingEdit::Replicas(_) | RingEdit::FinishUpgrade => {
-                None
-            }
+            RingEdit::Add { .. } | RingEdit::Set { .. } | RingEdit::Replicas(_) => None,
         }
     }
 
@@ -120,9 +114,6 @@ pub fn apply(
 ) -> Result<Option<VersionedRing>, BadEdit> {
     if *ring.stage() != RingStage::Stable {
         return Err(BadRingChange::UnderWay.into());
-    }
-    if let Some(next) = ring.finish_upgrade().filter(|_| edits.contains(&RingEdit::FinishUpgrade)) {
-        return Ok(Some(next));
     }
     let mut members = ring.members().as_slice().to_vec();
     let mut replicas = None;
@@ -167,7 +158,6 @@ pub fn apply(
                 member.weight = weight.unwrap_or(member.weight);
             }
             RingEdit::Replicas(to) => replicas = Some(ReplicaChange { from: initial, to: *to }),
-            RingEdit::FinishUpgrade => {}
         }
     }
     let given_up = edits.iter().filter_map(RingEdit::given_up).filter(|node| ring.members().contains(*node));

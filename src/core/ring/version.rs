@@ -28,7 +28,6 @@ use thiserror::Error;
 pub use self::delta::RingDelta;
 use super::member::RingMember;
 use super::replicas::{ReplicaChange, Replicas};
-use crate::causality::RecordFormat;
 use crate::id::NodeId;
 
 /// A ring version number. Version 1 consists of the cluster's initial members.
@@ -168,16 +167,9 @@ pub struct VersionedRing {
     /// The version at which an operator last cancelled a change.
     #[serde(default)]
     called_off_at: Option<RingVersion>,
-    /// `None` until the first change of the replication factor begins, so that until then the encoding is the
-    /// same as in release 0.2.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// `None` until the first change of the replication factor begins.
+    #[serde(default)]
     replicas: Option<ReplicaChange>,
-    /// Omitted until it is set, so that until then the encoding is the same as in release 0.3.0.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_maps: bool,
-    /// Omitted until it is set, like `has_maps`, which it implies.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_format_12: bool,
 }
 
 /// Why a ring change was rejected. The ring is unchanged.
@@ -218,15 +210,7 @@ impl VersionedRing {
             on_hold: Vec::new(),
             called_off_at: None,
             replicas: None,
-            has_maps: false,
-            has_format_12: false,
         }
-    }
-
-    /// This version with every feature enabled. A cluster starts like this if all its initial members support that.
-    #[must_use]
-    pub fn with_format_12(self) -> VersionedRing {
-        VersionedRing { has_maps: true, has_format_12: true, ..self }
     }
 
     /// The version number.
@@ -274,8 +258,7 @@ impl VersionedRing {
         self.replicas.filter(|change| change.from != change.to)
     }
 
-    /// The replication factor in effect, if this version states it. Releases before 0.3.0 cannot use a version
-    /// that does.
+    /// The replication factor in effect, if this version states it.
     #[must_use]
     pub fn stated_replicas(&self) -> Option<Replicas> {
         self.replicas.map(|change| change.from)
@@ -476,29 +459,10 @@ impl VersionedRing {
         Some(released)
     }
 
-    /// The newest format that records may use. Releases that do not know the format cannot use this version either.
-    #[must_use]
-    pub fn record_format(&self) -> RecordFormat {
-        match (self.has_format_12, self.has_maps) {
-            (true, _) => RecordFormat::V12,
-            (false, true) => RecordFormat::V11,
-            (false, false) => RecordFormat::V5,
-        }
-    }
-
-    /// Enables maps for good. Returns `None` if they are enabled already, or during a change.
-    #[must_use]
-    pub fn enable_maps(&self) -> Option<VersionedRing> {
-        let next =
-            VersionedRing { has_maps: true, ..self.followed_by(self.members.clone(), RingStage::Stable) };
-        (self.stage == RingStage::Stable && !self.has_maps).then_some(next)
-    }
-
-    /// Enables format 12 and maps for good. Returns `None` if that has been done already, or during a change.
-    #[must_use]
-    pub fn finish_upgrade(&self) -> Option<VersionedRing> {
-        let next = self.followed_by(self.members.clone(), RingStage::Stable).with_format_12();
-        (self.stage == RingStage::Stable && !self.has_format_12).then_some(next)
+    /// The same stable ring with the next number; `None` during a change. No node starts such a step, but a data
+    /// directory of format 11 or 13 may hold an accepted vote for one, which Paxos must be able to complete.
+    fn renumber(&self) -> Option<VersionedRing> {
+        (self.stage == RingStage::Stable).then(|| self.followed_by(self.members.clone(), RingStage::Stable))
     }
 
     /// Whether `next` results from this version by one step.

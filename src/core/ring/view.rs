@@ -423,8 +423,7 @@ impl From<&Entry> for RingMember {
     }
 }
 
-/// Computes the digest of each group. The digests of ring version 1 are frozen, because 0.1.0 nodes compute
-/// them too.
+/// Computes the digest of each group.
 fn digests(
     cluster: ClusterId,
     version: RingVersion,

@@ -1,4 +1,4 @@
-//! A node's activity report for `starling top`. Requires protocol version 2.
+//! A node's activity report for `starling top`.
 //!
 //! Only an admin receives keys, and they are truncated to [`KEY_BYTES_MAX`]. No message contains a value.
 

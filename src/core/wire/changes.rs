@@ -1,4 +1,4 @@
-//! Messages for watches. Requires protocol version 2.
+//! Messages for watches.
 //!
 //! ```text
 //! client ──PollChanges { cursor }──▶ node      any node; it keeps no state between polls
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::ReadAnswer;
-use crate::causality::{FieldTag, Record, VersionVector};
+use crate::causality::{Record, VersionVector};
 use crate::codec;
 use crate::id::{ClusterId, Incarnation, Lsn, NodeId, RequestId};
 use crate::ring::version::RingVersion;
@@ -39,7 +39,6 @@ pub struct ChangePage {
     /// continues.
     pub undecided: Vec<Bytes>,
     /// Keys whose records were garbage-collected, and may have held a value that expired.
-    #[serde(default)]
     pub collected: Vec<Bytes>,
     /// The cursor for the next poll.
     pub cursor: WatchCursor,
@@ -54,34 +53,10 @@ pub struct ChangePage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyChange {
     pub key: Bytes,
-    /// The result that a read would have returned. The encoding of `ReadAnswer` is frozen and omits expiry
-    /// times and field tags, so the next three fields carry them.
-    state: ReadAnswer,
-    expires: Option<WallTime>,
-    #[serde(default)]
-    others_expire: Vec<Option<WallTime>>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    fields: Vec<FieldTag>,
-    /// `None` if the node runs 0.2.0.
-    #[serde(default)]
+    /// The result that a read would have returned.
+    pub state: ReadAnswer,
+    /// `None` if the record has no siblings.
     pub lineage: Option<Lineage>,
-}
-
-impl KeyChange {
-    /// A change after which a read of `key` returns `state`.
-    #[must_use]
-    pub fn new(key: Bytes, mut state: ReadAnswer, lineage: Option<Lineage>) -> KeyChange {
-        let (expires, others_expire) = (state.expires.take(), std::mem::take(&mut state.others_expire));
-        let fields = std::mem::take(&mut state.fields);
-        KeyChange { key, state, expires, others_expire, fields, lineage }
-    }
-
-    /// Returns the key and its state, with the expiry times and field tags restored.
-    #[must_use]
-    pub fn into_parts(self) -> (Bytes, ReadAnswer) {
-        let KeyChange { key, state, expires, others_expire, fields, .. } = self;
-        (key, ReadAnswer { expires, others_expire, fields, ..state })
-    }
 }
 
 /// Lets a client order the states of a key even if their contexts have shrunk.
@@ -118,10 +93,7 @@ pub struct WatchCursor {
     /// The node time at which the watch last caught up, meaning that it had seen every committed write.
     pub caught_up_at: WallTime,
     pub logs: BTreeMap<NodeId, LogCursor>,
-    /// The peak replica count that the watch has seen, if it is above three. Omitted otherwise, so that 0.3.0
-    /// can read the cursors of clusters with the default count. bincode cannot omit fields, so [`Checkpoint`]
-    /// encodes them one by one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The peak replica count that the watch has seen, if it is above three.
     pub most_replicas: Option<u8>,
 }
 
@@ -146,13 +118,13 @@ pub struct Checkpoint {
     pub undecided: Vec<Bytes>,
 }
 
-/// The first byte of a stored checkpoint without undecided keys. 0.2.0 reads only this format.
+/// The first byte of a stored checkpoint without undecided keys.
 const CURSOR_ONLY: u8 = 1;
 
 /// The first byte of a stored checkpoint with undecided keys.
 const WITH_KEYS: u8 = 2;
 
-/// The first byte of a stored checkpoint whose cursor has `most_replicas`. 0.3.0 cannot read this format.
+/// The first byte of a stored checkpoint whose cursor has `most_replicas`.
 const WITH_REPLICAS: u8 = 3;
 
 impl Checkpoint {

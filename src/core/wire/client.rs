@@ -5,7 +5,7 @@
 //! client ◀──AnswerFrame { id, Answer }───────────── node      in any order: requests are pipelined
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -17,21 +17,18 @@ pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_fault::{ClientFault, ClientFaultSource};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
 pub use super::direct_read::{DirectRead, DirectReply};
-pub use super::encoding::InvalidWrite;
 pub use super::explanation::{Explanation, GcStatus, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
-use super::feature::Feature;
 pub use super::gc::{GcCause, GcWait, Obstacle};
 pub use super::insert::{Insert, Inserted};
 pub use super::keys::{ListKeys, ListedKeys};
 pub use super::local_record::{LocalRecord, ReadLocal};
-pub use super::release_info::{NodeRelease, ReleaseInfo, Releases};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
 pub use super::write::{MapEdit, Mutation, Replace, Write};
 use crate::causality::{ContextToken, Dot, FieldTag, Item, Refusal, Revision, Sibling};
+use crate::codec::named;
 use crate::id::{ClusterId, Incarnation, NodeId};
-use crate::ring::edit::RingEdit;
 use crate::ring::entry::{Entry, Name};
 use crate::ring::replicas::Replicas;
 use crate::ring::slot::Slot;
@@ -65,12 +62,10 @@ impl Level {
 }
 
 /// A client request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Changes one key.
     Write(Write),
-    /// A write that arrived with contradictory fields. The node refuses it.
-    InvalidWrite(Box<InvalidWrite>),
     /// Fetches all concurrent values of a key.
     Read(Read),
     /// Reports which replica holds which sibling of a key.
@@ -81,17 +76,17 @@ pub enum Request {
     /// Fetches the node's status.
     Status,
     /// Requires the admin role. Handled by the server rather than the protocol.
-    Admin(AdminRequest),
+    Admin(#[serde(with = "named")] AdminRequest),
     /// Fetches the Starling version of each node. Handled by the server.
     Releases,
     /// Fetches the ring, and optionally requests a ring change.
-    Ring(RingRequest),
+    Ring(#[serde(with = "named")] RingRequest),
     /// Lists keys in order.
-    ListKeys(ListKeys),
+    ListKeys(#[serde(with = "named")] ListKeys),
     /// Fetches the node's local record of a key.
-    ReadLocal(ReadLocal),
+    ReadLocal(#[serde(with = "named")] ReadLocal),
     /// Fetches the next changes for a watch.
-    PollChanges(PollChanges),
+    PollChanges(#[serde(with = "named")] PollChanges),
     /// Fetches the node's settings. Handled by the server.
     Settings,
     /// Bulk insert. Skips keys that already exist.
@@ -100,41 +95,12 @@ pub enum Request {
     DirectRead(DirectRead),
     /// Starts injecting faults into client writes, or with `None`, stops. Handled by the server, which must
     /// have been started with `--faults`.
-    SetClientFaults(Option<ClientFaultSource>),
+    SetClientFaults(#[serde(with = "named")] Option<ClientFaultSource>),
     /// Fetches what the node is doing. Handled by the server.
-    Activity(ActivityRequest),
+    Activity(#[serde(with = "named")] ActivityRequest),
 }
 
 impl Request {
-    /// The feature that all nodes must support, if any.
-    #[must_use]
-    pub fn feature(&self) -> Option<Feature> {
-        match self {
-            Request::Write(write) => write.mutation.feature(),
-            Request::Insert(_) => Some(Feature::BulkInserts),
-            Request::ListKeys(list) => list.range.reverse.then_some(Feature::ReverseListings),
-            Request::Ring(request) if request.edits.contains(&RingEdit::FinishUpgrade) => {
-                Some(Feature::Format12)
-            }
-            Request::Ring(request) => {
-                request.edits.iter().any(|edit| edit.sets_replicas()).then_some(Feature::ReplicaChanges)
-            }
-            Request::InvalidWrite(_)
-            | Request::Read(_)
-            | Request::Explain { .. }
-            | Request::Topology
-            | Request::Status
-            | Request::Admin(_)
-            | Request::Releases
-            | Request::ReadLocal(_)
-            | Request::PollChanges(_)
-            | Request::SetClientFaults(_)
-            | Request::Activity(_)
-            | Request::Settings
-            | Request::DirectRead(_) => None,
-        }
-    }
-
     /// The lengths of the request's key, value and context, in bytes.
     #[must_use]
     pub fn field_lengths(&self) -> (usize, usize, usize) {
@@ -155,7 +121,6 @@ impl Request {
             // An insert has many keys. The client's connection rejects the request if it is too large as a
             // whole.
             Request::Insert(_)
-            | Request::InvalidWrite(_)
             | Request::Topology
             | Request::Status
             | Request::Admin(_)
@@ -178,8 +143,6 @@ pub struct Read {
     /// an older value.
     pub atomic: bool,
     /// Asks only for the context with which to delete the key. An absent key then has one too, and a register has none.
-    /// Nodes before 0.6.0 ignore this.
-    #[serde(skip)]
     pub context_only: bool,
 }
 
@@ -192,7 +155,7 @@ impl Read {
 }
 
 /// A node's response to a [`Request`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     /// Response to `Write`.
     Written(Written),
@@ -201,31 +164,31 @@ pub enum Answer {
     /// Response to `Explain`.
     Explained(Explanation),
     /// Response to `Topology`.
-    Topology(Topology),
+    Topology(#[serde(with = "named")] Topology),
     /// Response to `Status`.
-    Status(Status),
+    Status(#[serde(with = "named")] Status),
     /// Response to `Admin`.
-    Admin(AdminAnswer),
+    Admin(#[serde(with = "named")] AdminAnswer),
     /// The request was rejected before it started. Nothing was changed.
     Refused(Problem),
-    /// Response to `Releases`.
-    Releases(Releases),
+    /// Response to `Releases`: the versions of the node and of the peers that it has connected to.
+    Releases(#[serde(with = "named")] BTreeMap<NodeId, String>),
     /// Response to `Ring`.
-    Ring(RingAnswer),
+    Ring(#[serde(with = "named")] RingAnswer),
     /// Response to `ListKeys`.
-    Keys(ListedKeys),
+    Keys(#[serde(with = "named")] ListedKeys),
     /// Response to `ReadLocal`.
-    LocalRecord(LocalRecord),
+    LocalRecord(#[serde(with = "named")] LocalRecord),
     /// Response to `PollChanges`.
-    Changes(ChangePage),
+    Changes(#[serde(with = "named")] ChangePage),
     /// Response to `Settings`.
-    Settings(NodeSettings),
+    Settings(#[serde(with = "named")] NodeSettings),
     /// Response to `Insert`.
-    Inserted(Inserted),
+    Inserted(#[serde(with = "named")] Inserted),
     /// Response to `DirectRead`; `None` if the client must read through a coordinator instead.
     Direct(Option<DirectReply>),
     /// Response to `Activity`.
-    Activity(Box<Activity>),
+    Activity(#[serde(with = "named")] Box<Activity>),
 }
 
 impl Answer {
@@ -326,9 +289,6 @@ pub struct Written {
     /// The key's actual state, if the write's precondition failed. In that case an outcome of *committed*
     /// means that the failure is final, so no attempt of the operation can succeed. *Not applied* means only
     /// that this attempt failed.
-    ///
-    /// Requires protocol version 2.
-    #[serde(skip)]
     pub found: Option<Box<ReadAnswer>>,
 }
 
@@ -357,17 +317,13 @@ pub struct ReadAnswer {
     pub replies: Vec<NodeId>,
     /// Why the read failed.
     pub problem: Option<Problem>,
-    /// When the newest value expires, if it has a TTL. Requires protocol version 2.
-    #[serde(skip)]
+    /// When the newest value expires, if it has a TTL.
     pub expires: Option<WallTime>,
-    /// When each of the other values expires; empty if none has a TTL. Requires protocol version 2.
-    #[serde(skip)]
+    /// When each of the other values expires; empty if none has a TTL.
     pub others_expire: Vec<Option<WallTime>>,
     /// The key's revision. Set only in the response to a [`Replace`].
-    #[serde(skip)]
     pub revision: Option<Revision>,
-    /// Which of the values are map entries, sorted by dot. Requires protocol version 2.
-    #[serde(skip)]
+    /// Which of the values are map entries, sorted by dot.
     pub fields: Vec<FieldTag>,
 }
 
@@ -423,21 +379,11 @@ pub struct Topology {
     /// The node time, which a majority of the nodes' clocks agree on, or else the node's own wall clock.
     /// Clients use it to timestamp operation ids.
     pub time: WallTime,
-    /// Changes whenever any field other than `time` does. Compare it to detect a topology change.
+    /// Whether `time` is the node time, rather than the node's own wall clock.
+    #[doc(hidden)]
+    pub knows_time: bool,
+    /// Changes whenever the cluster or its members do. Compare it to detect a topology change.
     pub version: u64,
-}
-
-impl Topology {
-    /// The bit of `version` that says that `time` is only the node's own wall clock. The message cannot gain a
-    /// field, and nodes before 0.4.0 never set this bit.
-    #[doc(hidden)]
-    pub const TIME_IS_UNKNOWN: u64 = 1 << 63;
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn knows_time(&self) -> bool {
-        self.version & Topology::TIME_IS_UNKNOWN == 0
-    }
 }
 
 /// A node's status, as shown by `starling status`.

@@ -188,8 +188,6 @@ counts! {
     /// Slots that are unreadable or do not match the log's checksums, and are not served until their corrupt
     /// records are dropped.
     UntrustedSlots = "untrusted_slots" => "untrusted_slots",
-    /// 1 in an upgraded cluster until `starling members finish-upgrade` has enabled the newest record format.
-    UpgradeUnfinished = "upgrade_unfinished" => "upgrade_unfinished",
 
     // These are exported in other units, or not at all.
     /// Days until the node's certificate or its CA expires.

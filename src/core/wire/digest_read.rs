@@ -6,9 +6,7 @@
 //! coordinator ◀──Equal { hash }───────────────────────────── replica    or `Fetched` if its record differs or is absent
 //! ```
 //!
-//! The replica does the comparison, so a mismatch needs no second round trip. Protocol version 1 sends
-//! `Fetch` without the hash. Nearly every read sends both messages, so their bodies use bincode and cannot
-//! gain fields.
+//! The replica does the comparison, so a mismatch needs no second round trip.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -45,7 +43,6 @@ pub struct Equal {
     pub committed: GcEpoch,
     /// The replica's log position, which covers this record.
     pub progress: LogProgress,
-    /// The replica's node time, if the request asked for it. It follows the other fields, in a kind of its own.
-    #[serde(skip)]
+    /// The replica's node time, if the request asked for it.
     pub time: Option<WallTime>,
 }

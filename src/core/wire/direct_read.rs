@@ -1,5 +1,4 @@
-//! Messages for direct reads, in which the client asks the replicas itself instead of using a coordinator. A
-//! busy client sends these messages for most reads, so their bodies use bincode and cannot gain fields.
+//! Messages for direct reads, in which the client asks the replicas itself instead of using a coordinator.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,8 +15,7 @@ pub struct DirectRead {
     pub key: Bytes,
     /// Whether to return the values as well as the hash.
     pub wants_values: bool,
-    /// Whether no later read may return an older state. The message's kind carries this.
-    #[serde(skip)]
+    /// Whether no later read may return an older state.
     pub atomic: bool,
 }
 
@@ -35,8 +33,7 @@ pub struct DirectReply {
     pub hash: RecordHash,
     /// The values, if they were requested and the key needs no coordinator.
     pub shown: Option<Shown>,
-    /// For an atomic read, the replica's node time, if it knows it. It follows the other fields in a kind of its own.
-    #[serde(skip)]
+    /// For an atomic read, the replica's node time, if it knows it.
     pub time: Option<WallTime>,
 }
 
@@ -88,61 +85,4 @@ pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
         revision: None,
         fields: Vec::new(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::causality::Dot;
-    use crate::id::Actor;
-    use crate::time::Timestamp;
-    use crate::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
-    use crate::wire::client_frame::ReceivedRequest;
-    use crate::wire::envelope::ProtocolVersion::V2;
-
-    /// Kind 16, request id 3.
-    const ENVELOPE: [u8; 10] = [16, 0, 3, 0, 0, 0, 0, 0, 0, 0];
-
-    fn words(words: &[u64]) -> Vec<u8> {
-        words.iter().flat_map(|word| word.to_le_bytes()).collect()
-    }
-
-    #[test]
-    fn request_has_the_pinned_bytes_and_fails_to_decode_when_truncated() {
-        let request = Request::DirectRead(DirectRead { key: "k".into(), wants_values: true, atomic: false });
-        assert_eq!(request.since(), V2);
-        let (frame, mut bytes) = (ClientFrame { id: 3, deadline_ms: u32::MAX, request }, Vec::new());
-        frame.encode(V2, &mut bytes);
-        assert_eq!(bytes, [&ENVELOPE[..], &words(&[1]), b"k", &[1]].concat());
-        assert_eq!(ClientFrame::decode(V2, &bytes), Ok(ReceivedRequest::Known(frame)));
-        assert!((0..bytes.len()).all(|end| ClientFrame::decode(V2, &bytes[..end]).is_err()));
-    }
-
-    #[test]
-    fn answers_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
-        let (node, digest, hash) = (NodeId(0x11), SlotDigest(0x22), RecordHash(0x33));
-        let of_hash = DirectReply { node, digest, majority: 2, hash, shown: None, time: None };
-        let head = [&[1][..], &words(&[0x11, 0x22]), &[2], &words(&[0x33, 0])].concat();
-        let value = Sibling { dot: Dot { actor: Actor(0x44), at: Timestamp(0x55) }, value: Some("v".into()) };
-        let shown = Shown {
-            values: vec![value],
-            deleted: false,
-            context: Some(Bytes::from("c").into()),
-            expires: Some(WallTime(0x66)),
-            others_expire: vec![None],
-        };
-        let values = [&words(&[1, 0x44, 0x55])[..], &[1], &words(&[1]), b"v"].concat();
-        let rest = [&[0, 1][..], &words(&[1]), b"c", &[1], &words(&[0x66, 1]), &[0]].concat();
-        for (reply, body) in [
-            (None, vec![0]),
-            (Some(of_hash.clone()), [&head[..], &[0]].concat()),
-            (Some(DirectReply { shown: Some(shown), ..of_hash }), [head, vec![1], values, rest].concat()),
-        ] {
-            let (frame, mut bytes) = (AnswerFrame { id: 3, answer: Answer::Direct(reply) }, Vec::new());
-            frame.encode(V2, &mut bytes);
-            assert_eq!(bytes, [&ENVELOPE[..], &body].concat());
-            assert_eq!(AnswerFrame::decode(V2, &bytes), Ok(Some(frame)));
-            assert!((0..bytes.len()).all(|end| AnswerFrame::decode(V2, &bytes[..end]).is_err()));
-        }
-    }
 }

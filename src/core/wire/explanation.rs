@@ -1,12 +1,10 @@
 //! The response to `explain`: each replica's record of a key, and why its tombstone has not been collected.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::client::Problem;
 use super::gc::GcWait;
-use crate::causality::{FieldTag, Record};
+use crate::causality::Record;
 use crate::id::NodeId;
 
 /// One replica's state of a key.
@@ -33,21 +31,6 @@ pub struct Explanation {
     pub replicas: Vec<ReplicaView>,
     /// If a replica holds a tombstone, why it has not been garbage-collected yet.
     pub reaping: Option<GcStatus>,
-}
-
-impl Explanation {
-    /// The tags of all replicas' map entries.
-    pub(super) fn field_tags(&self) -> Vec<FieldTag> {
-        let records = self.replicas.iter().flat_map(|replica| replica.record.iter().flatten());
-        BTreeSet::from_iter(records.flat_map(Record::field_tags).copied()).into_iter().collect()
-    }
-
-    /// See [`Record::set_field_tags`].
-    pub(super) fn with_field_tags(mut self, tags: &[FieldTag]) -> Explanation {
-        let records = self.replicas.iter_mut().flat_map(|replica| replica.record.iter_mut().flatten());
-        records.for_each(|record| record.set_field_tags(tags));
-        self
-    }
 }
 
 /// The wire form of an [`Explanation`].

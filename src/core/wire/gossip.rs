@@ -58,19 +58,15 @@ pub struct Gossip {
     /// The sender's cluster, if it has one. Two clusters never merge, even if their seed lists overlap.
     pub cluster: Option<ClusterId>,
     pub body: Body,
-    /// On a `Confirm`: whether the sender's release supports data format 12. Encoded as a note.
-    #[serde(skip)]
-    pub supports_format_12: bool,
-    /// On a `Ping` or `Ack`: the sender's node time, if it knows it. Encoded as a note.
-    #[serde(skip)]
+    /// On a `Ping` or `Ack`: the sender's node time, if it knows it.
     pub time: Option<WallTime>,
 }
 
 impl Gossip {
-    /// A message without notes.
+    /// A message without the node time.
     #[must_use]
     pub fn new(cluster: Option<ClusterId>, body: Body) -> Gossip {
-        Gossip { cluster, body, supports_format_12: false, time: None }
+        Gossip { cluster, body, time: None }
     }
 }
 
@@ -93,7 +89,6 @@ pub enum Body {
         /// The replication factor.
         replicas: Replicas,
         /// Exactly as many nodes as the bootstrap size, including the proposer.
-        #[serde(rename = "founders")]
         initial_members: InitialMembers,
     },
     /// The sender is durably *bound* to this proposal: it has promised to confirm no other proposer's. Resent
@@ -114,7 +109,6 @@ pub enum Body {
     /// Releases the receiver from this proposal and from all of the sender's earlier ones.
     Released { ballot: u64 },
     /// The sender's cluster, sent to a node that has none.
-    #[serde(rename = "Founded")]
     Bootstrapped(Cluster),
     /// A heartbeat (HeartBeat in *Patterns of Distributed Systems*).
     Ping {

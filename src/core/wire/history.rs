@@ -43,14 +43,12 @@ pub struct HistoryPage {
     pub changes: Vec<(Lsn, Bytes, StoredValue)>,
     /// Keys whose records were garbage-collected and may have held a value that expired. Other
     /// garbage-collected keys are omitted, because clients see no change in them.
-    #[serde(default)]
     pub collected: Vec<Bytes>,
     /// The page has every change up to this LSN.
     pub through: Lsn,
     /// The end of the synced log.
     pub end: Lsn,
     /// Whether the node's register states since `after` are Paxos votes, because it has not restarted, been rebuilt or
-    /// seen a ring change in that time. Nodes before 0.5.0 do not say.
-    #[serde(default)]
+    /// seen a ring change in that time.
     pub is_steady: bool,
 }

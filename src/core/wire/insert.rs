@@ -8,9 +8,6 @@
 //!                    coordinator ◀──Stored───── for each record, once all are durable
 //! client ◀─Inserted─ coordinator
 //! ```
-//!
-//! Requires protocol version 2. The messages between nodes carry records, so their bodies use bincode and
-//! cannot gain fields.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -105,48 +102,4 @@ pub enum InsertReply {
     Absent(Vec<bool>),
     /// Like `entry` in [`Stored`](super::peer::PeerMessage::Stored); zero if the replica refused the record.
     Stored(Vec<Timestamp>),
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wire::envelope::ProtocolVersion::V2;
-    use crate::wire::envelope::{Frame, Kind};
-    use crate::wire::peer::{PeerMessage, ReceivedMessage};
-
-    #[test]
-    fn messages_between_nodes_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
-        let words = |words: &[u64]| Vec::from_iter(words.iter().flat_map(|word| word.to_le_bytes()));
-        let (request, progress, digest) = (RequestId(0x11), LogProgress::default(), SlotDigest(0x22));
-        let record =
-            InsertedRecord { digest, epoch: GcEpoch(0x33), key: "k".into(), record: Record::default() };
-        let reply = |reply| InsertMessage::Reply { request, progress, reply };
-        let cases: [(InsertMessage, &[&[u8]]); 4] = [
-            (
-                InsertMessage::Probe { request, keys: vec![(digest, "k".into())] },
-                &[&[0, 0, 0, 0], &words(&[0x11, 1, 0x22, 1]), b"k"],
-            ),
-            (
-                InsertMessage::Replicate { request, actor: Actor(0x44), records: vec![record] },
-                &[&[1, 0, 0, 0], &words(&[0x11, 0x44, 1, 0x22, 0x33, 1]), b"k", &words(&[0; 4])],
-            ),
-            (
-                reply(InsertReply::Absent(vec![true])),
-                &[&[2, 0, 0, 0], &words(&[0x11, 0, 0]), &[0, 0, 0, 0], &words(&[1]), &[1]],
-            ),
-            (
-                reply(InsertReply::Stored(vec![Timestamp(0x55)])),
-                &[&[2, 0, 0, 0], &words(&[0x11, 0, 0]), &[1, 0, 0, 0], &words(&[1, 0x55])],
-            ),
-        ];
-        for (message, parts) in cases {
-            let (message, body, mut frame) = (PeerMessage::Insert(message), parts.concat(), Vec::new());
-            message.encode(V2, &mut frame);
-            assert_eq!(Frame::open(V2, &frame), Ok(Frame::Added { kind: Kind(15), number: 0, body: &body }));
-            assert_eq!(PeerMessage::decode(V2, &frame), Ok(ReceivedMessage::Known(message)));
-            let is_refused =
-                |end| !matches!(PeerMessage::decode(V2, &frame[..end]), Ok(ReceivedMessage::Known(_)));
-            assert!((0..frame.len()).all(is_refused));
-        }
-    }
 }

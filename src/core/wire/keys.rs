@@ -1,4 +1,4 @@
-//! Messages for listing keys in order. Requires protocol version 2.
+//! Messages for listing keys in order.
 //!
 //! ```text
 //! client ──ListKeys────────────▶ node      any node; it need not store any of the keys
@@ -29,15 +29,9 @@ pub struct ListKeys {
     /// The maximum number of keys to return, capped at [`KEYS_MAX`].
     pub keys_max: u32,
     /// Whether keys with an unexpired TTL count as decided. Watches leave this unset, to find the keys that expire.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub judges_expiry: bool,
-    /// How many replicas of each slot must reply. Nodes before 0.6.0 ignore this, and wait for a majority.
-    #[serde(default, skip_serializing_if = "is_majority")]
+    /// How many replicas of each slot must reply.
     pub r: Level,
-}
-
-fn is_majority(level: &Level) -> bool {
-    *level == Level::Majority
 }
 
 /// The first keys of the range. The page may be short, or even empty, although the range has more keys.
@@ -47,7 +41,6 @@ pub struct ListedKeys {
     pub keys: Vec<Bytes>,
     /// The positions in `keys` of keys that may not exist. The replicas disagree, or one of them
     /// [cannot tell](KeyState::Mixed). The client must read such a key to find out whether it exists.
-    #[serde(default)]
     pub undecided: Vec<u32>,
     /// The page covers the range up to and including this key; `None` if it covers the whole range.
     pub through: Option<Bytes>,
@@ -69,7 +62,6 @@ pub enum KeysMessage {
         request: RequestId,
         page: KeyPage,
         /// The sender's log position, which covers everything in the page.
-        #[serde(default)]
         progress: LogProgress,
     },
 }
@@ -80,10 +72,8 @@ pub struct KeyRange {
     /// The inclusive lower bound; empty for none.
     pub from: Bytes,
     /// The exclusive upper bound; `None` for none.
-    #[serde(default)]
     pub to: Option<Bytes>,
-    /// Descending instead of ascending byte order. Such a request has [its own kind](super::envelope::Kind::REVERSE_KEYS).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Descending instead of ascending byte order.
     pub reverse: bool,
 }
 

@@ -1,6 +1,5 @@
 //! Reads one node's local record of a key, whether the node holds that record as a replica or as a hint.
-//! The node replies even while it is rebuilding the slot. The lab's web page uses this. Requires protocol
-//! version 2.
+//! The node replies even while it is rebuilding the slot. The lab's web page uses this.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -37,17 +37,15 @@ use super::boot::LogProgress;
 use super::changes::HistoryMessage;
 use super::client::{Answer, Request};
 use super::digest_read::Equal;
-use super::envelope::Kind;
 use super::frame::LARGE_BYTES;
 use super::gc::GcMessage;
 use super::gossip::Gossip;
 use super::insert::InsertMessage;
 use super::keys::KeysMessage;
-use super::release_info::ReleaseInfo;
 use super::ring::RingMessage;
 use super::run_history::RunHistory;
 use crate::causality::{OperationId, Record, RecordHash};
-use crate::codec::DecodeError;
+use crate::codec::named;
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::slot::Slot;
@@ -59,11 +57,11 @@ use crate::time::{Timestamp, WallTime};
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A message between nodes. A reply echoes the `request` id of the message it responds to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerMessage {
     /// Identifies the sender. The transport layer handles this message itself, and passes on a peer's other
     /// messages only after its `Hello`.
-    Hello(Hello),
+    Hello(#[serde(with = "named")] Hello),
     /// Asks a replica to merge a record and reply once it is durable.
     Replicate {
         request: RequestId,
@@ -104,7 +102,7 @@ pub enum PeerMessage {
         key: Bytes,
         /// The hash of the sender's record; see [`digest_read`](super::digest_read).
         known: Option<RecordHash>,
-        /// Whether an `Equal` must include the replica's node time. Older releases then reply with `Fetched`.
+        /// Whether an `Equal` must include the replica's node time.
         wants_time: bool,
         /// The attempt that reads, if this is the read before a write with an idempotency key.
         attempt: Option<KeyedAttempt>,
@@ -177,15 +175,19 @@ pub enum PeerMessage {
         slots: Vec<Slot>,
     },
     /// Ring versions; see [`ring`](super::ring).
-    Ring(RingMessage),
+    Ring(#[serde(with = "named")] RingMessage),
     /// Key listings; see [`keys`](super::keys).
-    Keys(KeysMessage),
+    Keys(#[serde(with = "named")] KeysMessage),
     /// Watches; see [`changes`](super::changes).
-    History(HistoryMessage),
+    History(#[serde(with = "named")] HistoryMessage),
     /// Reply to a `Fetch` whose hash matched.
     Equal(Equal),
     /// Bulk inserts; see [`insert`](super::insert).
     Insert(InsertMessage),
+    /// The sender's past, which follows its `Hello`. The transport layer checks it before it uses the link.
+    RunHistory(#[serde(with = "named")] RunHistory),
+    /// The sender's disk is slow. The transport layer handles this message too.
+    SlowDisk,
 }
 
 /// An attempt of a write with an idempotency key. Attempts on one coordinator count as the same, because they find
@@ -237,27 +239,6 @@ impl PeerMessage {
     }
 }
 
-/// A frame from another node, as decoded by this one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReceivedMessage {
-    Known(PeerMessage),
-    /// The binary that the peer runs.
-    ReleaseInfo(ReleaseInfo),
-    /// The sender's past, which the receiver checks before it uses the link.
-    RunHistory(RunHistory),
-    /// The peer's disk is slow.
-    SlowDisk,
-    /// The peer did not recognise a message from this node.
-    Unsupported,
-    /// A message from a newer release. Unless `number` is zero, the peer expects a reply.
-    Unknown {
-        kind: Kind,
-        number: u64,
-    },
-    /// A version 2 message whose body does not decode, probably because it is from a newer release.
-    Undecodable(DecodeError),
-}
-
 /// The first message in each direction on every connection between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
@@ -267,6 +248,8 @@ pub struct Hello {
     /// The sender's cluster, if it has one.
     pub cluster: Option<ClusterId>,
     pub incarnation: Incarnation,
+    /// The sender's version of Starling, with the commit if it is known.
+    pub version: String,
 }
 
 /// Why a replica refused a request. Nothing was changed.
@@ -285,11 +268,9 @@ pub enum PeerRefusal {
     Lost,
     /// The record was read from storage before a GC round that this replica has since completed. The sender
     /// rereads or drops it.
-    #[serde(rename = "Reaped")]
     Collected,
     /// The replica has lost data in the slot and is rebuilding it from the other replicas. Until it finishes
     /// it does not count towards read quorums, and at first it refuses writes too.
-    #[serde(rename = "Refilling")]
     Rebuilding,
     /// Another attempt of the same [keyed write](KeyedAttempt) may exist, so the replica acknowledges only a pinned
     /// record. Unlike with the other refusals, it does merge the record.

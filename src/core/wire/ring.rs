@@ -1,4 +1,4 @@
-//! Messages for ring changes. Requires protocol version 2.
+//! Messages for ring changes.
 //!
 //! ```text
 //! proposer ──Consensus::Request──▶ member     Paxos, to choose the next ring version
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::boot::LogProgress;
 use crate::causality::RecordHash;
-use crate::consensus::{Ballot, Proposal, Request, Response};
+use crate::consensus::{Ballot, Request, Response};
 use crate::id::{NodeId, RequestId};
 use crate::ring::disk_space::DiskSpace;
 use crate::ring::version::{RingDelta, RingVersion, VersionedRing};
@@ -36,9 +36,8 @@ pub enum RingMessage {
         /// The version being decided.
         version: RingVersion,
         request: Request<VersionedRing>,
-        /// The voter ignores a `Prepare` if its own digest differs. Nodes of release 0.2.0 send none.
-        #[serde(default)]
-        generations: Option<GenerationDigest>,
+        /// The voter ignores a `Prepare` if its own digest differs.
+        generations: GenerationDigest,
     },
     /// A voter's Paxos response.
     Response {
@@ -46,7 +45,6 @@ pub enum RingMessage {
         version: RingVersion,
         response: Response<VersionedRing>,
         /// The voter's log position, which covers the vote in this response.
-        #[serde(default)]
         progress: LogProgress,
     },
     /// The newest version that the sender has adopted.
@@ -69,11 +67,9 @@ pub enum RingMessage {
         /// Whether the sender has finished the work that this version requires of it, such as copying slots.
         is_done: bool,
         /// A new replica that the sender cannot reach, and without which the joint stage blocks one of the
-        /// sender's slots. Nodes of release 0.2.0 send none.
-        #[serde(default)]
+        /// sender's slots.
         blocked_by: Option<NodeId>,
         /// The sender's log position.
-        #[serde(default)]
         progress: LogProgress,
     },
     /// A non-member asks to join the ring. The receiver replies with any newer ring versions, so that the
@@ -81,9 +77,8 @@ pub enum RingMessage {
     Join {
         /// The sender's current version.
         version: RingVersion,
-        /// The sender's disk. Since release 0.4.0.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        disk: Option<DiskSpace>,
+        /// The sender's disk.
+        disk: DiskSpace,
     },
     /// Reply to `Join`.
     Wait {
@@ -101,46 +96,14 @@ pub enum RingMessage {
         /// The sender's log position.
         progress: LogProgress,
     },
-    /// A Paxos accept request, with the proposed version as a delta. Since release 0.3.0.
+    /// A Paxos accept request, with the proposed version as a delta.
     AcceptDelta { ballot: Ballot, delta: RingDelta },
-    /// `Versions` as deltas. Since release 0.3.0.
+    /// `Versions` as deltas.
     Deltas { deltas: Vec<RingDelta> },
     /// Asks for the `Versions` after this one, because a delta did not fit the sender's ring.
     AskVersions { after: RingVersion },
-    /// Reply to a `Join` from a node that needs this much free disk space to be admitted. Since release 0.4.0.
-    /// It is not a [`RingWait`], because clients of earlier releases could not decode a new one.
+    /// Reply to a `Join` from a node that needs this much free disk space to be admitted.
     NeedsSpace { free_bytes: u64 },
-}
-
-impl RingMessage {
-    /// The equivalent of an outgoing message for releases before 0.3.0; `None` if it has no deltas.
-    #[must_use]
-    pub fn without_deltas(&self) -> Option<RingMessage> {
-        match self {
-            RingMessage::AcceptDelta { ballot, delta } => {
-                let request = Request::Accept(Proposal { ballot: *ballot, value: delta.whole()? });
-                Some(RingMessage::Request { version: delta.version(), request, generations: None })
-            }
-            RingMessage::Deltas { deltas } => Some(RingMessage::Versions {
-                rings: deltas.iter().map(RingDelta::whole).collect::<Option<_>>()?,
-            }),
-            _ => None,
-        }
-    }
-
-    /// The ring versions that the message carries.
-    #[must_use]
-    pub fn rings(&self) -> &[VersionedRing] {
-        match self {
-            RingMessage::Request { request: Request::Accept(proposal), .. }
-            | RingMessage::Response {
-                response: Response::Promised { accepted: Some(proposal), .. }, ..
-            } => std::slice::from_ref(&proposal.value),
-            RingMessage::Versions { rings } => rings,
-            RingMessage::Snapshot { ring } => std::slice::from_ref(ring),
-            _ => &[],
-        }
-    }
 }
 
 /// A hash of the amnesia generations of all ring members, as one node knows them. It changes whenever the
@@ -177,8 +140,8 @@ pub enum RingWait {
     /// A one-member cluster waits for a second newcomer, because with two members both must be up for every
     /// write.
     SecondNewcomer,
-    /// The node is waiting for an operator to admit it, because it has `--join manual` or was first started
-    /// under Starling 0.1.0.
+    /// The node is waiting for an operator to admit it, because it has `--join manual`, or because its data
+    /// directory does not record that it has asked to join.
     Command,
     /// An operator cancelled the node's admission.
     OnHold,
@@ -188,14 +151,13 @@ pub enum RingWait {
         seconds: u64,
     },
     /// This node is reachable, but has not confirmed the current ring version. That is normal for a moment
-    /// after every change, and permanent if the node runs 0.1.0.
+    /// after every change.
     Silent(NodeId),
     /// This node is unreachable.
     Unreachable(NodeId),
     /// This node is copying the slots it will own after the change.
     Copying(NodeId),
     /// A replica is unreachable, and some slots have too few other replicas to copy from.
-    #[serde(rename = "MissingOwner")]
     MissingReplica {
         node: NodeId,
         /// How many slots are waiting for it.

@@ -1,4 +1,4 @@
-//! Client requests to read or change the ring. Requires protocol version 2.
+//! Client requests to read or change the ring.
 //!
 //! ```text
 //! client ──RingRequest──▶ leader of ring changes      once a second until the change ends
@@ -20,13 +20,11 @@ pub const EDITS_MAX: usize = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingRequest {
     /// The requested edits. The node discards them after a few seconds unless the request is repeated.
-    #[serde(default)]
     pub edits: Vec<RingEdit>,
     /// The ring version at which the client first requested the edits. The leader ignores the edits if a ring
     /// change was cancelled after that version.
     pub since: RingVersion,
     /// Cancels the change in progress, provided that the ring is still at this version.
-    #[serde(default)]
     pub cancel: Option<RingVersion>,
 }
 
@@ -50,9 +48,7 @@ pub struct RingAnswer {
     /// The node that the sender believes leads ring changes.
     pub leader: Option<NodeId>,
     /// The reason why the next step has not started, if the sender is the leader.
-    #[serde(default)]
     pub waits_for: Option<RingWait>,
-    /// The nodes that bootstrapped the cluster. Releases before 0.5.0 omit them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The nodes that bootstrapped the cluster.
     pub initial_members: Vec<NodeId>,
 }

@@ -1,5 +1,4 @@
-//! The check that two nodes make when they connect, before they accept any gossip or records from each other. Requires
-//! protocol version 2.
+//! The check that two nodes make when they connect, before they accept any gossip or records from each other.
 //!
 //! If copies of a whole cluster's disks have run elsewhere, each side remembers [runs](super::boot) that the other has
 //! never had, and would tell it to exit. So a node obeys a denial only if the accuser's own history passes. A restored

@@ -1,4 +1,4 @@
-//! Reports a node's current settings. Requires protocol version 2.
+//! Reports a node's current settings.
 
 use std::collections::BTreeMap;
 

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::client::Level;
-use super::feature::Feature;
 use crate::causality::{Condition, ContextToken, Expected, Guard, Item, MapTarget, OperationId};
+use crate::codec::SharedBytes;
 use crate::time::WallTime;
 
 /// One attempt to change a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
     pub key: Bytes,
     pub mutation: Mutation,
@@ -26,8 +27,7 @@ pub struct Write {
     /// follows this flag; it is the client that makes increments sloppy by default.
     pub sloppy: bool,
     /// The client's estimate of node time when it sent this attempt, so that the node can refuse a write that
-    /// [depends](Write::depends_on_time) on a wrong estimate. Other writes do not carry it, and nodes before
-    /// 0.4.0 ignore it.
+    /// [depends](Write::depends_on_time) on a wrong estimate. Other writes do not carry it.
     pub sent: Option<WallTime>,
 }
 
@@ -79,40 +79,57 @@ impl Write {
     #[must_use]
     pub fn expires(&self) -> Option<WallTime> {
         match &self.mutation {
-            Mutation::Replace(replace) => replace.expires.filter(|_| replace.value.is_some()),
+            mutation if mutation.value().is_none() => None,
+            Mutation::Replace(replace) => replace.expires,
             mutation => mutation.ttl().map(|ttl| self.operation.started.plus(ttl)),
         }
     }
 }
 
 /// The change that a write makes. A `context` is the causal context from a previous read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
     /// Replaces the values that the context covers. Without a context, the put is *blind* and adds a sibling.
-    Put { value: Bytes, context: Option<ContextToken>, ttl: Option<Duration> },
+    Put {
+        #[serde(deserialize_with = "SharedBytes::required")]
+        value: Bytes,
+        context: Option<ContextToken>,
+        ttl: Option<Duration>,
+    },
     /// Deletes the values that the context covers. Without a context, the delete is *blind*: the coordinator of each
     /// attempt reads the key, and deletes what it finds.
     Delete { context: Option<ContextToken> },
     /// Adds to a counter.
     Increment { by: i64 },
     /// Compare-and-set.
-    PutIf { condition: Condition, value: Bytes, ttl: Option<Duration> },
+    PutIf {
+        condition: Condition,
+        #[serde(deserialize_with = "SharedBytes::required")]
+        value: Bytes,
+        ttl: Option<Duration>,
+    },
     /// Compare-and-delete.
     DeleteIf { condition: Condition },
     /// One step of an atomic update.
     Replace(Replace),
     /// A put, or a delete if `value` is `None`, whose operation id is an idempotency key. If the record may
     /// have forgotten an earlier attempt, nothing changes and the outcome is *unknown*.
-    Once { value: Option<Bytes>, context: Option<ContextToken>, ttl: Option<Duration> },
+    Once {
+        #[serde(deserialize_with = "SharedBytes::optional")]
+        value: Option<Bytes>,
+        context: Option<ContextToken>,
+        ttl: Option<Duration>,
+    },
     /// Edits a map.
     Map(Box<MapEdit>),
 }
 
 /// Replaces the values of a map's field that the context covers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapEdit {
     pub target: MapTarget,
     /// The field's new value, or `None` to remove it.
+    #[serde(deserialize_with = "SharedBytes::optional")]
     pub value: Option<Bytes>,
     pub context: Option<ContextToken>,
     /// Whether the context is the application's, so that the edit must wait for everything that it covers.
@@ -165,10 +182,11 @@ impl From<MapEdit> for Mutation {
 
 /// Replaces all of a key's values. The write's operation id must come from a
 /// [`Session`](crate::causality::Session), or from an idempotency key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replace {
     pub expected: Expected,
     /// The new value, or `None` to delete.
+    #[serde(deserialize_with = "SharedBytes::optional")]
     pub value: Option<Bytes>,
     /// When the value expires, in node time.
     pub expires: Option<WallTime>,
@@ -400,19 +418,5 @@ impl Mutation {
     #[must_use]
     pub fn is_blind_delete(&self) -> bool {
         matches!(self, Mutation::Delete { context: None } | Mutation::Once { value: None, context: None, .. })
-    }
-
-    /// The feature that all nodes must support, if any.
-    #[must_use]
-    pub fn feature(&self) -> Option<Feature> {
-        match self {
-            Mutation::Put { ttl, .. } => ttl.map(|_| Feature::Ttl),
-            Mutation::Delete { .. } => None,
-            Mutation::Increment { .. } => Some(Feature::Counters),
-            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => Some(Feature::ConditionalWrites),
-            Mutation::Replace(_) => Some(Feature::AtomicUpdates),
-            Mutation::Once { .. } => Some(Feature::IdempotencyKeys),
-            Mutation::Map(_) => Some(Feature::Maps),
-        }
     }
 }

@@ -142,7 +142,6 @@ impl ReplicaGroup {
             node_time,
             knows_time: true,
             own: NodeId(at as u64 + 1),
-            format: RecordFormat::V12,
             view: &self.view,
             epochs: &mut replica.epochs,
             peers: &self.up,
@@ -227,7 +226,7 @@ impl ReplicaGroup {
     }
 
     fn store(&mut self, at: usize, key: &Bytes, record: &Record) {
-        let change = Change::merge(record.clone(), Actor(0), RecordAge::default());
+        let change = Change::Merge { record: record.clone(), own: Actor(0), age: RecordAge::default() };
         let slot = Slot::of_key(key);
         let reply = self.execute(at, DiskRequest::Update { slot, key: key.clone(), change });
         if let DiskReply::Applied { applied: Applied::Changed { record, .. }, .. } = reply {
@@ -567,8 +566,10 @@ fn long_context_loses_the_entries_of_former_actors() {
     assert_eq!((compacted.context().len(), compacted.operations().len()), (1, 0));
     assert_eq!((compacted.values(), compacted.epoch()), (record.values(), GcEpoch(1)));
     // A record that was read before the round is refused; one that was read after it is merged.
-    let merge = |read| {
-        Change::merge(record.clone(), Actor(0), RecordAge { read: GcEpoch(read), committed: GcEpoch(1) })
+    let merge = |read| Change::Merge {
+        record: record.clone(),
+        own: Actor(0),
+        age: RecordAge { read: GcEpoch(read), committed: GcEpoch(1) },
     };
     let apply = |read| Record::apply(&merge(read), Some(&compacted));
     assert_eq!(apply(0), Applied::Refused(starling_core::causality::Refusal::Collected));

@@ -97,7 +97,6 @@ impl Candidate {
                 bootstrap.on_propose(now, from, promise, &mut actions);
             }
             Body::Confirm { ballot, rival } => {
-                bootstrap.has_format_12 &= message.supports_format_12;
                 bootstrap.on_confirm(now, from, ballot, rival, rng, &mut actions);
             }
             Body::Bound { ballot, proposer } => bootstrap.on_bound(now, ballot, proposer, &mut actions),
@@ -147,9 +146,7 @@ impl Candidate {
                 BootstrapAction::Send(id, body) => {
                     let entry = env.table.entry(id).or_else(|| self.bootstrap.entry(id));
                     let address = entry.and_then(|entry| entry.addresses.first().copied());
-                    let supports_format_12 =
-                        matches!(body, Body::Confirm { .. }) && self.bootstrap.has_format_12;
-                    let message = Gossip { supports_format_12, ..Gossip::new(None, body) };
+                    let message = Gossip::new(None, body);
                     out.push(Effect::Send { to: Destination::Node { id, address }, message });
                 }
                 BootstrapAction::SendToAddress(seed, body) => {

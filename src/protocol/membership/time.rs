@@ -126,7 +126,7 @@ impl NodeClock {
     }
 
     /// Records the clocks in a peer's reply to a ping sent at `sent`. `time` is `None` if the peer does not know the
-    /// node time, or runs an older release.
+    /// node time.
     pub(super) fn on_ack(
         &mut self,
         now: Now,

@@ -80,12 +80,7 @@ impl Node {
                     }
                     let slot = Slot::of_key(&key);
                     let age = RecordAge { read: epoch, committed: self.gc_table.newest(slot).committed };
-                    let change = Change::Merge {
-                        record,
-                        own: self.writes.dots.actor(),
-                        age,
-                        format: self.ring.record_format(),
-                    };
+                    let change = Change::Merge { record, own: self.writes.dots.actor(), age };
                     let request = DiskRequest::Update { slot, key, change };
                     self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);
                 }

@@ -138,7 +138,6 @@ impl Node {
             knows_time: time.is_known(),
             own: self.membership.own().id,
             view,
-            format: self.ring.record_format(),
             epochs: &mut self.gc_table,
             peers: &self.membership,
             writing: self.writes.dots.actor(),

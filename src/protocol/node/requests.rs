@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use starling_core::causality::RecordFormat;
 use starling_core::id::{NodeId, RequestId, SessionId};
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
-use starling_core::wire::client::{Answer, Code, Mutation, Problem, Request, Write};
+use starling_core::wire::client::{Answer, Code, Problem, Request};
 use starling_core::wire::digest_read::Equal;
 use starling_core::wire::gossip::Body;
 use starling_core::wire::insert::InsertMessage;
@@ -26,7 +25,6 @@ use crate::replication::ranges::{insert, key_pages, watch};
 use crate::replication::reads::direct_read;
 use crate::replication::replica;
 use crate::replication::retries::pins;
-use crate::ring_change::RingManager;
 
 impl Node {
     pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage, out: &mut Vec<Output>) {
@@ -41,7 +39,7 @@ impl Node {
             });
         }
         match message {
-            PeerMessage::Hello(_) => {}
+            PeerMessage::Hello(_) | PeerMessage::RunHistory(_) | PeerMessage::SlowDisk => {}
             PeerMessage::Gossip(gossip) => {
                 let is_ping = matches!(gossip.body, Body::Ping { .. });
                 let ping_sent = self.with_membership(now, out, |membership, effects| {
@@ -217,13 +215,7 @@ impl Node {
                 Code::BadRequest,
                 "this node does not support administrative requests",
             )),
-            Request::Write(Write { mutation: Mutation::Map(_), .. })
-                if self.run_state == RunState::Running
-                    && self.ring().is_some_and(|ring| ring.record_format() < RecordFormat::V11) =>
-            {
-                Answer::Refused(self.with_ring(now, out, RingManager::enable_maps))
-            }
-            Request::Write(_) | Request::InvalidWrite(_) => {
+            Request::Write(_) => {
                 self.counts.writes += 1;
                 return self.coordinate(now, (session, id), request, time_left, out);
             }

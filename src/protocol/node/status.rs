@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use starling_core::causality::RecordFormat;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Stage};
 use starling_core::ring::slot::Slot;
@@ -111,15 +110,13 @@ impl Node {
             members.iter_mut().for_each(|member| describe_in_ring(&mut member.entry, ring));
         }
         let time = self.membership.time(now);
-        if self.cluster().is_some() && !time.is_known() {
-            version |= Topology::TIME_IS_UNKNOWN;
-        }
         let initial = self.membership.cluster().map_or(self.config.replicas, |cluster| cluster.replicas);
         Topology {
             node: self.id(),
             cluster: self.cluster(),
             replicas: self.ring().map_or(initial, |ring| ring.replicas(initial)),
             members,
+            knows_time: self.cluster().is_none() || time.is_known(),
             time: time.now,
             version,
         }
@@ -145,10 +142,6 @@ impl Node {
         let counts = [
             (Count::TimeUnknown, u64::from(!self.membership.time(now).is_known())),
             (Count::TimeDisputes, disputes.count() as u64),
-            (
-                Count::UpgradeUnfinished,
-                u64::from(self.ring().is_some_and(|ring| ring.record_format() < RecordFormat::V12)),
-            ),
             (Count::ActorChanges, self.counts.actor_changes),
             (Count::ExchangeBytesReceived, antientropy.bytes_received),
             (Count::ExchangeBytesSent, antientropy.bytes_sent),

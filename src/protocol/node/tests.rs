@@ -213,13 +213,13 @@ fn start_sends_nothing_until_incarnation_is_durable() {
         [MetaKey::Identity, MetaKey::Start, MetaKey::OwnBootRecord]
     );
     harness.collect(out);
-    assert_eq!((harness.node.hello(), harness.node.next_deadline()), (None, Moment::NEVER));
+    assert_eq!((harness.node.hello("1.2.3"), harness.node.next_deadline()), (None, Moment::NEVER));
     assert_eq!(harness.handle(fetch(0)), []);
     assert_eq!(harness.handle(Input::Deadline), []);
     assert_eq!(harness.execute(), []);
-    assert_eq!(harness.node.hello(), None);
+    assert_eq!(harness.node.hello("1.2.3"), None);
     assert_eq!(harness.sync()[0], Output::Notice(Notice::Started));
-    assert_eq!(harness.node.hello().map(|hello| hello.incarnation), Some(Incarnation(1)));
+    assert_eq!(harness.node.hello("1.2.3").map(|hello| hello.incarnation), Some(Incarnation(1)));
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn stop_while_starting_sends_nothing() {
     let (mut harness, out) = Harness::start(BTreeMap::new(), 1);
     harness.collect(out);
     assert_eq!(harness.handle(Input::Stop), [Output::Notice(Notice::Stopped)]);
-    assert_eq!(harness.node.hello(), None);
+    assert_eq!(harness.node.hello("1.2.3"), None);
     assert_eq!(harness.execute(), []);
     assert_eq!(harness.sync(), []);
     assert_eq!(harness.handle(fetch(0)), []);
@@ -522,7 +522,7 @@ fn recovered_node_keeps_its_id_and_has_no_readable_slots() {
     assert!(node.incarnation() > known.incarnation && node.membership().own().amnesia > known.amnesia);
     assert_eq!(node.slots().incomplete().len(), usize::from(starling_core::ring::slot::SLOTS));
     assert_eq!(
-        (node.hello(), node.is_serving()),
+        (node.hello("1.2.3"), node.is_serving()),
         (None, false),
         "nothing is sent before the recovery is durable"
     );

@@ -117,7 +117,7 @@ pub(super) fn state_of_key(
         (siblings, Some(env.keyring.sign(record.context(), &write.key)))
     } else {
         // The record has the context's marks now.
-        (siblings, write.mutation.context().map(|token| token.split().0))
+        (siblings, write.mutation.context().map(|token| token.without_marks()))
     }
 }
 

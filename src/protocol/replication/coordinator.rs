@@ -10,9 +10,8 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Mutation, Outcome, Problem, Request};
+use starling_core::wire::client::{Answer, Code, Mutation, Problem, Request};
 
-use super::answer::uncommitted;
 use super::counters::Increment;
 use super::env::{Origin, ReplicationEnv};
 use super::get::Get;
@@ -137,9 +136,6 @@ impl Coordinator {
                 }),
                 Err(problem) => env.answer(origin, Answer::Refused(problem)),
             },
-            Request::InvalidWrite(write) => {
-                env.answer(origin, Answer::Written(uncommitted(Outcome::NotApplied, write.problem())));
-            }
             // The node answers these itself, so they get here only if a peer forwards them.
             Request::Topology
             | Request::Status

@@ -71,7 +71,7 @@ impl Get {
                 QuorumStatus::Pending => Ok(Progress::Pending),
                 QuorumStatus::Impossible => Err(read.problem(env)),
                 QuorumStatus::Reached => {
-                    let (marks, merged) = (read.unreplicated_marks(), read.finish(env));
+                    let (marks, merged) = (read.unreplicated_marks(), read.finish());
                     self.on_replies(merged, &marks, env)
                 }
             },

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{ClusterSecret, Keyring, Record, RecordFormat, Refusal};
+use starling_core::causality::{ClusterSecret, Keyring, Record, Refusal};
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, ReplicationConfig};
 use starling_core::id::{Actor, ClusterId, Lsn, NodeId, RequestId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
@@ -189,7 +189,6 @@ macro_rules! local_node {
                 statuses: &$harness.slot_table,
                 gc_epochs: &$harness.gc_epochs,
                 gained: &$harness.gained,
-                format: RecordFormat::V12,
             },
             peers: &$harness.peers,
             disk: &mut $harness.disk_tracker,
@@ -236,7 +235,6 @@ impl Harness {
             statuses: &self.slot_table,
             gc_epochs: &self.gc_epochs,
             gained: &self.gained,
-            format: RecordFormat::V12,
         }
     }
 

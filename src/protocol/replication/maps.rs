@@ -218,5 +218,5 @@ fn state_of_field(
     let name = edit.name().map(|name| &name[..]);
     let entries = record.siblings().iter().filter(|sibling| record.field_of(sibling) == name);
     let values = BTreeSet::from_iter(entries.flat_map(|sibling| &sibling.value));
-    (values.len() as u32, edit.context.as_ref().filter(|_| edit.is_exact).map(|token| token.split().0))
+    (values.len() as u32, edit.context.as_ref().filter(|_| edit.is_exact).map(|token| token.without_marks()))
 }

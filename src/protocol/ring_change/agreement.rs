@@ -69,8 +69,7 @@ pub enum Effect {
 /// only if it knows of the same data losses as the proposer, and a proposer that learns of another loss
 /// starts phase 1 again; see [`set_generations`](Agreement::set_generations). Otherwise, two rings could be chosen
 /// as one version (`forgotten_promise`). The rule is sufficient because every majority that includes the forgotten
-/// promise also includes a member that replied to the vote recovery, and so knows of the loss. Nodes of release
-/// 0.2.0 neither send nor check the digest of the losses.
+/// promise also includes a member that replied to the vote recovery, and so knows of the loss.
 ///
 /// # Contract
 /// As for [`Membership`](crate::membership::Membership): call [`tick`](Agreement::tick) once
@@ -347,7 +346,7 @@ impl Agreement {
     }
 
     fn send_requests(&mut self, requests: Vec<(NodeId, Request<VersionedRing>)>, out: &mut Vec<Effect>) {
-        let (version, generations) = (self.newest().version().next(), Some(self.generations));
+        let (version, generations) = (self.newest().version().next(), self.generations);
         // All accept requests of one call are for the same proposal.
         let delta = requests.iter().find_map(|(_, request)| match request {
             Request::Accept(proposal) => RingDelta::between(self.newest(), &proposal.value),
@@ -372,7 +371,8 @@ impl Agreement {
         let predecessor = self.adopted.get(&RingVersion(delta.version().0.saturating_sub(1)));
         match predecessor.and_then(|ring| delta.apply(ring)) {
             Some(value) => {
-                self.on_request(from, delta.version(), Request::Accept(Proposal { ballot, value }), None, out)
+                let request = Request::Accept(Proposal { ballot, value });
+                self.on_request(from, delta.version(), request, self.generations, out)
             }
             None => self.send_newest(from, out),
         }
@@ -385,7 +385,7 @@ impl Agreement {
         from: NodeId,
         version: RingVersion,
         request: Request<VersionedRing>,
-        generations: Option<GenerationDigest>,
+        generations: GenerationDigest,
         out: &mut Vec<Effect>,
     ) {
         let newest = self.newest().version();
@@ -397,7 +397,7 @@ impl Agreement {
             return self.send_newest(from, out);
         }
         let is_legal = match &request {
-            Request::Prepare { .. } => generations.is_none_or(|theirs| theirs == self.generations),
+            Request::Prepare { .. } => generations == self.generations,
             Request::Accept(proposal) => self.newest().can_precede(&proposal.value),
         };
         // If a version is being adopted, it has already been chosen and there is nothing left to vote on.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use starling_core::id::NodeId;
-use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::version::VersionedRing;
 use starling_core::time::Moment;
@@ -76,7 +75,7 @@ impl Joiner {
         let is_active = |entry: &&Entry| entry.phase.stage == Stage::Active;
         let active = membership.table().entries().filter(is_active).map(|entry| entry.id);
         let others = active.filter(|node| *node != own.id && !membership.is_gone(*node));
-        let (version, disk) = (ring.version(), Some(env.disk).filter(|disk| *disk != DiskSpace::UNKNOWN));
+        let (version, disk) = (ring.version(), env.disk);
         let message =
             if asks_to_join { RingMessage::Join { version, disk } } else { RingMessage::Newest { version } };
         out.extend(others.take(ASKED_TO_JOIN).map(|to| Effect::Send { to, message: message.clone() }));

@@ -1,6 +1,5 @@
 //! Combines a node's roles in ring changes: voter, leader and joining node.
 
-use starling_core::causality::RecordFormat;
 use starling_core::id::{Actor, NodeId};
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::edit::{self, BadEdit, RingEdit};
@@ -10,7 +9,7 @@ use starling_core::ring::version::{BadRingChange, RingVersion, VersionedRing};
 use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Health, Problem};
+use starling_core::wire::client::Health;
 use starling_core::wire::ring::{GenerationDigest, RingMessage, RingWait};
 use starling_core::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
 use xxhash_rust::xxh3::xxh3_64;
@@ -72,12 +71,6 @@ impl RingManager {
     #[must_use]
     pub fn current(&self) -> Option<&VersionedRing> {
         self.agreement.as_ref().map(Agreement::newest)
-    }
-
-    /// The newest record format that the version in effect allows.
-    #[must_use]
-    pub fn record_format(&self) -> RecordFormat {
-        self.current().map_or(RecordFormat::V5, VersionedRing::record_format)
     }
 
     /// The ring version in effect, if the ring has changed since bootstrap.
@@ -221,9 +214,7 @@ impl RingManager {
             RingMessage::NeedsSpace { free_bytes } => {
                 return self.joiner.on_needs_space(*free_bytes, env, out);
             }
-            RingMessage::Join { disk, .. } => {
-                self.on_join(env.now, from, disk.unwrap_or(DiskSpace::UNKNOWN), out)
-            }
+            RingMessage::Join { disk, .. } => self.on_join(env.now, from, *disk, out),
             &RingMessage::Progress { version, is_done, blocked_by, .. } => {
                 return self.leader.on_progress(
                     env.now,
@@ -264,25 +255,6 @@ impl RingManager {
         if let Some(agreement) = self.updated_agreement(env, out).filter(|_| env.is_confirmed) {
             agreement.propose(env.now, next, &given_up, out);
         }
-    }
-
-    /// Proposes the ring version that enables maps. Returns the error for the map edit that needs it.
-    pub fn enable_maps(&mut self, env: &RingEnv<'_>, out: &mut Vec<Effect>) -> Problem {
-        let waits =
-            |code, why| Problem::new(code, format!("a cluster's first map edit enables maps, which {why}"));
-        let Some(next) = self.current().and_then(VersionedRing::enable_maps) else {
-            return waits(Code::NotReady, "has to wait for the ring change in progress; try again after it");
-        };
-        let (voters, majority) = next.voters(&[]);
-        let is_reachable = |node: &&NodeId| **node == self.own || env.membership.is_reachable(**node);
-        if voters.iter().filter(is_reachable).count() < majority {
-            return waits(
-                Code::Unavailable,
-                "needs a majority of all members; try again when they are reachable",
-            );
-        }
-        self.propose(next, env, out);
-        waits(Code::NotReady, "takes a moment; try again")
     }
 
     /// The agreement, after it has been told about the data losses that this node knows of.

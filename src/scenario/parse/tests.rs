@@ -202,7 +202,7 @@ fn errors_give_the_position_and_a_fix() {
         ("at 1s heal\nnodes 5", "after the first step, a line must start with at, then or expect"),
         ("nodes many\nat 1s heal", "\"many\" is not a valid number of nodes"),
         ("at 1s stop", "works only at the lab's prompt"),
-        ("begin", "\"begin\" is not a keyword: a line must start with only, upgraded, nodes"),
+        ("begin", "\"begin\" is not a keyword: a line must start with only, nodes"),
     ] {
         let error = fails(text);
         assert!(error.contains(reason), "{text}: {error}");

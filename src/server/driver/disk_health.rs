@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
+use starling_core::codec;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
-use starling_core::wire::envelope::{self, Kind, ProtocolVersion};
+use starling_core::wire::peer::PeerMessage;
 
 use super::Driver;
 
@@ -49,9 +50,8 @@ impl Driver {
             driver.lock().slow_disks.0.retain(|_, at| now.since(*at) < ANNOUNCEMENT_LASTS);
             let sync = driver.lock().sync_times().latest;
             if sync >= ANNOUNCED_SYNC {
-                for link in driver.peers.senders().iter().filter(|link| link.version() > ProtocolVersion::V1)
-                {
-                    let _ = link.push(|out| envelope::encode_added(Kind::SLOW_DISK, 0, &(), out));
+                for link in driver.peers.senders() {
+                    let _ = link.push(|out| codec::encode_into(&PeerMessage::SlowDisk, out));
                 }
             }
             if sync >= SLOW_SYNC && now >= next_warning_at {

@@ -1,27 +1,27 @@
 //! Reports a node's status, readiness, settings and metrics.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use prometheus::proto::MetricFamily;
 use starling_core::id::NodeId;
-use starling_core::wire::client::{NodeRelease, NodeSettings, ReleaseInfo, Releases, Status};
+use starling_core::wire::client::{NodeSettings, Status};
 use starling_core::wire::count::Count;
 use starling_store::{Disk, SyncTimes};
 
 use super::disk_health::SLOW_SYNC;
 use super::{Driver, DriverState};
-use crate::{metrics, process_status, program_version};
+use crate::{metrics, process_status};
 
 /// Keeps the number of time series from growing with the square of the cluster's size.
 const REPORTED_PEERS_MAX: usize = 8;
 
 impl Driver {
     /// The Starling version of this node and of each peer that it has connected to.
-    pub(crate) fn releases(&self) -> Releases {
-        let own = ReleaseInfo { version: program_version().to_owned() };
-        let own = self.hello().map(|hello| (hello.node, own));
-        let all = own.into_iter().chain(self.peers.releases());
-        Releases { nodes: all.map(|(node, release_info)| NodeRelease { node, release_info }).collect() }
+    pub(crate) fn releases(&self) -> BTreeMap<NodeId, String> {
+        let mut releases = self.peers.releases();
+        releases.extend(self.hello().map(|hello| (hello.node, hello.version)));
+        releases
     }
 
     /// The status of the node and its process.

@@ -3,6 +3,7 @@
 use std::sync::Weak;
 
 use async_std::channel::Sender;
+use starling_core::codec;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, Code, Problem, Written};
@@ -62,7 +63,7 @@ impl Driver {
         }
         let encode = |out: &mut Vec<u8>| {
             let before = out.len();
-            frame.encode(link.version(), out);
+            codec::encode_into(&frame, out);
             meter.count_sent(out.len() - before);
         };
         let pushed = if bytes > SMALL_REPLY_BYTES_MAX {
@@ -75,7 +76,7 @@ impl Driver {
             Ok(()) => {}
             Err(error @ PushError::TooLong { .. }) => {
                 let answer = Answer::Refused(Problem::new(Code::RecordTooLarge, error.to_string()));
-                let _ = link.push(|out| AnswerFrame { id, answer }.encode(link.version(), out));
+                let _ = link.push(|out| codec::encode_into(&AnswerFrame { id, answer }, out));
             }
             Err(PushError::Full | PushError::Closed) => {
                 // The client is not reading its responses. Closing its connection affects no other client.

@@ -44,8 +44,6 @@ impl Operation {
                     Operation::Conditional
                 }
             },
-            Request::InvalidWrite(write) if write.is_increment() => Operation::Increment,
-            Request::InvalidWrite(_) => Operation::Conditional,
             Request::ListKeys(_) => Operation::List,
             Request::PollChanges(_) => Operation::Watch,
             Request::Insert(_) => Operation::Insert,

@@ -14,11 +14,17 @@ fn endpoint(authority: &Authority, name: &str) -> Endpoint {
 
 fn hello(node: u64, name: &str, incarnation: u64) -> Hello {
     let name = Name::new(name).unwrap();
-    Hello { node: NodeId(node), name, cluster: None, incarnation: Incarnation(incarnation) }
+    Hello {
+        node: NodeId(node),
+        name,
+        cluster: None,
+        incarnation: Incarnation(incarnation),
+        version: String::new(),
+    }
 }
 
 fn messages(to: u64, bytes: usize) -> Option<PendingMessage> {
-    Some(PendingMessage { to: Some(NodeId(to)), version: ProtocolVersion::V1, message: vec![0; bytes] })
+    Some(PendingMessage { to: Some(NodeId(to)), message: vec![0; bytes] })
 }
 
 /// Creates two endpoints with `links` links between them. Returns the dialling ends, then the accepting ends.

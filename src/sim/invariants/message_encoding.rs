@@ -2,24 +2,18 @@
 //! again.
 
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::wire::envelope::ProtocolVersion;
-use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
+use starling_core::codec;
+use starling_core::wire::peer::PeerMessage;
 
-/// Encodes a message for protocol version 2.
-#[must_use]
-pub fn encode(message: &PeerMessage) -> Vec<u8> {
-    message.to_bytes(ProtocolVersion::V2)
-}
-
-/// Checks the [encoded](encode) bytes of a message.
+/// Checks the encoded bytes of a message.
 #[must_use]
 pub fn check_message(message: &PeerMessage, bytes: &[u8]) -> Option<Violation> {
-    let evidence = match PeerMessage::decode(ProtocolVersion::V2, bytes) {
-        Ok(ReceivedMessage::Known(other)) if other != *message => format!("{message:?} decodes as {other:?}"),
-        Ok(ReceivedMessage::Known(other)) if encode(&other) != bytes => {
+    let evidence = match codec::decode::<PeerMessage>(bytes) {
+        Ok(other) if other != *message => format!("{message:?} decodes as {other:?}"),
+        Ok(other) if codec::encode(&other) != bytes => {
             format!("{message:?} has two different encodings")
         }
-        Ok(ReceivedMessage::Known(_)) => return None,
+        Ok(_) => return None,
         failure => format!("a message cannot be decoded ({failure:?}): {message:?}"),
     };
     Some(Violation::general(Invariant::Canonical, evidence))
@@ -42,7 +36,7 @@ mod tests {
             record: Some(record(&[(1, value)])),
             time: None,
         };
-        let bytes = encode(&fetched(1));
+        let bytes = codec::encode(&fetched(1));
         assert_eq!(check_message(&fetched(1), &bytes), None);
         assert!(
             check_message(&fetched(2), &bytes)

@@ -71,10 +71,7 @@ impl PinnedRetries {
         writes.find_map(|write| {
             let Ending::Committed(Some(dot)) = write.operation.ending else { return None };
             let dots = self.stored.get(&(*self.operations.get(&dot)?, write.operation.key.clone()))?.len();
-            let needs_pin = dots > 1
-                && history.is_at_majority(&write)
-                && history.retries_are_exact
-                && !history.lacks_pins;
+            let needs_pin = dots > 1 && history.is_at_majority(&write) && history.retries_are_exact;
             (needs_pin && !self.pinned.contains(&dot)).then(|| {
                 let evidence =
                     format!("{} was stored under {dots} dots, but committed without a pin", write.id);

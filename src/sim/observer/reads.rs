@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use starling_core::causality::{Record, RecordFormat};
+use starling_core::causality::Record;
 use starling_core::id::{GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, ReadAnswer, Request};
@@ -166,7 +166,7 @@ impl Reads {
         let Some(own) = self.own else { return };
         self.replied = Some(ticket);
         if let Some(active) = self.active.iter_mut().find(|active| active.ticket == Some(ticket)) {
-            active.is_unclear |= record.is_some_and(|record| RecordFormat::of(record) > RecordFormat::V1);
+            active.is_unclear |= record.is_some_and(|record| !record.is_plain());
             active.replies.add(own, record, GcEpoch::default());
             active.own_record = record.cloned();
         }
@@ -191,9 +191,9 @@ impl Reads {
         raised: GcEpoch,
     ) -> Option<Bytes> {
         let active = self.active.iter_mut().find(|active| active.request == Some(request))?;
-        // Records with expiries, counters or ballots (formats above 1) are not checked: the result of the
+        // Records with expiries, counters or ballots are not checked: the result of the
         // read may depend on node time, or be a sum.
-        active.is_unclear |= record.is_some_and(|record| RecordFormat::of(record) > RecordFormat::V1);
+        active.is_unclear |= record.is_some_and(|record| !record.is_plain());
         active.replies.add(from, record, raised);
         Some(active.key.clone())
     }

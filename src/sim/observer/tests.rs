@@ -100,7 +100,7 @@ impl Scene {
     }
 
     fn merges(&mut self, host: usize, other: &Record, result: &Record) {
-        let change = Change::merge(other.clone(), Actor(9), RecordAge::default());
+        let change = Change::Merge { record: other.clone(), own: Actor(9), age: RecordAge::default() };
         self.changes(host, change, Applied::Changed { record: result.clone(), amnesia: false });
     }
 

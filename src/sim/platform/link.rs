@@ -7,7 +7,6 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use starling_client::platform::{AnswerReceiver, Link, Receiving, RequestSender};
 use starling_core::wire::client::{AnswerFrame, ClientFrame, Code, Problem};
-use starling_core::wire::envelope::ProtocolVersion;
 
 use super::executor::Shared;
 use super::{ClientAction, lock};
@@ -58,7 +57,6 @@ pub(super) fn open(
         node: Some(host::name(host)),
         identity: host::name(host),
         address: host::address(host),
-        version: ProtocolVersion::V2,
         sender: Box::new(Outbound { shared, connection }),
         receiver: Box::new(Inbound(receiver)),
     }

@@ -23,10 +23,8 @@ enum Kind {
     Atomic,
 }
 
-/// Late increments need the records that come with pins.
 fn is_mixed(sim: &SimClient, index: usize) -> bool {
-    let history = sim.history();
-    index % 2 == 1 && !history.lacks_pins && history.retries_are_exact
+    index % 2 == 1 && sim.history().retries_are_exact
 }
 
 pub(super) async fn run(mut sim: SimClient) {

@@ -153,7 +153,7 @@ impl Ordinary {
         };
         let (w, sloppy) = (self.draw_level(), self.draw_option(self.profile.sloppy_per_mille));
         let is_keyed = self.profile.keyed_per_mille > 0 && self.draw_option(self.profile.keyed_per_mille);
-        // A third of the other deletes imitate those of older clients.
+        // A third of the other deletes are blind too.
         let is_blind = basis == Basis::CurrentValues && (is_keyed || id.0.is_multiple_of(3));
         let action = match basis {
             _ if is_blind => Action::Write { id, deletes, basis: Basis::Blind, w, sloppy },

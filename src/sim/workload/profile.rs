@@ -30,8 +30,6 @@ pub(crate) struct Profile {
     pub(crate) sloppy_per_mille: u32,
     /// The fraction of writes that have an idempotency key.
     pub(crate) keyed_per_mille: u32,
-    /// Whether an earlier release bootstrapped the cluster. A ring change may finish the upgrade.
-    pub(crate) is_upgraded: bool,
     /// Relative frequencies of: read, read-modify-write, blind put, put with an old context, delete, delete
     /// without a context, and put with an invalid context.
     pub(crate) weights: [u64; 7],
@@ -92,9 +90,6 @@ const SESSIONS_PER_MILLE: u32 = 150;
 
 /// The fraction of seeds that run the clients of any given feature.
 const FEATURE_PER_MILLE: u32 = 150;
-
-/// The fraction of seeds whose cluster comes from an earlier release.
-const UPGRADED_PER_MILLE: u32 = 100;
 
 /// Selects an independent random stream.
 const STREAM: u64 = 0x7265_6170;
@@ -171,7 +166,6 @@ impl Profile {
             sharers,
             map_editors: rng.chance(FEATURE_PER_MILLE),
             keyed_per_mille: [0, 0, 100, 500][rng.index(4)],
-            is_upgraded: rng.chance(UPGRADED_PER_MILLE),
             ends_with_sessions: rng.chance(SESSIONS_PER_MILLE),
             awaits_gc_rounds,
             ..self
@@ -219,7 +213,6 @@ impl Profile {
     /// Applies the limits to a node's configuration.
     pub(crate) fn bound(&self, config: &mut NodeConfig) {
         config.limits = self.limits;
-        config.bootstraps_format_12 = !self.is_upgraded;
         config.replication.requests_max = self.requests_max;
         config.gc = GcConfig { sweep: Duration::from_secs(120), rest: self.gc_rest };
         config.hints.bytes_max = self.hint_bytes_max;

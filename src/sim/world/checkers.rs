@@ -137,9 +137,7 @@ impl Checkers {
         let Checkers { dots, violations, observer, pins, .. } = self;
         match message {
             PeerMessage::Replicate { key, record, .. } => {
-                // A node that has yet to learn that the upgrade is finished drops the marks outside the window.
-                let is_new_cluster = hosts[from].config.bootstraps_format_12;
-                violations.extend(pins.replicated(key, record).filter(|_| is_new_cluster));
+                violations.extend(pins.replicated(key, record));
                 violations.extend(dots.passed(key, record));
             }
             PeerMessage::AntiEntropy(AntiEntropyMessage::Records { items, .. }) => {

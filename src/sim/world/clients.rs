@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::codec;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
@@ -102,7 +103,7 @@ impl Clients {
         let (id, Connection { client, is_routed, host, boot, .. }) = (self.last_id, &*connection);
         let (client, host, boot) = (*client, *host, *boot);
         cluster.hash_event(b'c', client, id);
-        cluster.trace.content(|out| request.encode_payload(out));
+        cluster.trace.content(|out| codec::encode_into(&request, out));
         if !matches!(request, Request::Topology) {
             cluster.trace.asked(cluster.now(), client, host, &request);
         }
@@ -173,7 +174,7 @@ impl Clients {
     pub(super) fn receive(&mut self, cluster: &mut Cluster, id: u64, answer: Answer) {
         let Some(sent) = self.sent.remove(&id) else { return };
         cluster.hash_event(b'a', sent.connection.client, id);
-        cluster.trace.content(|out| answer.encode_payload(out));
+        cluster.trace.content(|out| codec::encode_into(&answer, out));
         sent.connection.deliver(AnswerFrame { id: sent.id, answer });
     }
 }

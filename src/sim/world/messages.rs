@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_core::codec;
 use starling_core::id::NodeId;
 use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::peer::PeerMessage;
@@ -45,7 +46,7 @@ impl Connections {
         cluster.counts.messages += 1;
         let arrivals = cluster.network.route(from, to, now, &mut cluster.rng);
         cluster.hash_event(b'm', from, to as u64);
-        let bytes = cluster.trace.content(|out| message.encode_payload(out));
+        let bytes = cluster.trace.content(|out| codec::encode_into(&message, out));
         let queued = cluster.network.transmit((from, to), now, bytes, message.is_bulk()).since(now);
         // The network's usual delay already includes this much.
         let queued = if queued < QUEUEING_MIN { Duration::ZERO } else { queued };
@@ -53,7 +54,7 @@ impl Connections {
             queued + cluster.hosts[from].slowdown.outbound() + cluster.hosts[to].slowdown.inbound(now);
         let [first, second] = arrivals.0.map(|at| at.filter(|_| !is_dropped).map(|at| at + queued));
         if cluster.counts.messages.is_multiple_of(DECODED_EVERY) {
-            let bytes = message_encoding::encode(&message);
+            let bytes = codec::encode(&message);
             cluster.checkers.report(message_encoding::check_message(&message, &bytes));
         }
         // A connection belongs to two processes, so a message is lost if no process is listening, or if the

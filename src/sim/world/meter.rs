@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use starling_core::codec;
 use starling_core::time::Moment;
 use starling_core::wire::client::Health;
-use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::peer::{KEEP_ALIVE_INTERVAL, PeerMessage};
 use starling_protocol::output::Notice;
 
@@ -45,7 +45,7 @@ impl Meter {
 
     pub(super) fn sent(&mut self, now: Moment, (from, to): (usize, usize), message: &PeerMessage) {
         self.buffer.clear();
-        message.encode(ProtocolVersion::V2, &mut self.buffer);
+        codec::encode_into(message, &mut self.buffer);
         let payload = self.buffer.len() as u64;
         self.hosts[to].bytes += PACKET_BYTES;
         let (sender, second) = (&mut self.hosts[from], now.since(self.began).as_secs());

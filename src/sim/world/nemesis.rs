@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use starling_core::causality::RecordFormat;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::version::VersionedRing;
 use starling_core::ring::{Replicas, Weight};
@@ -110,9 +109,6 @@ impl Nemesis {
         ring: &VersionedRing,
         earlier_edits: usize,
     ) -> Option<RingEdit> {
-        if ring.record_format() < RecordFormat::V12 && self.rng.chance(300) {
-            return Some(RingEdit::FinishUpgrade);
-        }
         if cluster.swarm.replicas_min.is_some() && self.rng.chance(500) {
             return self.draw_replicas(cluster);
         }

@@ -114,7 +114,6 @@ impl SimTarget {
         let zones = scenario.initial_zones();
         for (index, host) in world.cluster.hosts.iter_mut().enumerate() {
             host.config.found = (index < initial_members).then_some(scenario.nodes);
-            host.config.bootstraps_format_12 = !scenario.is_upgraded;
             host.config.zone = zones.of(&host::name(index)).cloned().unwrap_or_default();
         }
         SimTarget {

@@ -105,7 +105,6 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         replicas: layout.replica_count(),
         replicas_change: swarm.changes_ring(),
         retries_are_exact: swarm.clocks_agree_within(RETRIES_EXACT_WITHIN_MS),
-        lacks_pins: profile.is_upgraded,
         clocks_diverge,
         clocks_are_skewed: !swarm.clocks_agree_within(CLOCK_SKEW_MAX.as_millis() as u64),
         ..History::default()

@@ -1,5 +1,7 @@
 //! The accepting side of an endpoint: connection limits, handshakes and protocol authorisation.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,7 +13,7 @@ use super::greeting::{GreetingError, acceptor_greeting, close};
 use super::link_limit::LinkLimit;
 use super::{EndpointOptions, NO_PROTOCOL_REASON, QuietConfig, Refusal, quiet};
 use crate::admission::Admission;
-use crate::error::explain_rejected_certificate;
+use crate::error::{OTHER_RELEASE, explain_rejected_certificate, is_other_protocol};
 use crate::http3::{self, Http3Connection};
 use crate::identity::Identity;
 use crate::link::{CloseCode, Link, LinkParts, LinkSide};
@@ -21,6 +23,9 @@ const TOO_BUSY_REASON: &str = "too busy to accept the connection";
 
 /// Anyone can cause a failed handshake, so at most one is logged in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Anyone can offer an unknown protocol, so only this many hosts are logged for it.
+const INCOMPATIBLE_HOSTS_MAX: usize = 1_024;
 
 /// State shared by the accept loop and the handshakes.
 pub(super) struct Acceptor {
@@ -37,6 +42,8 @@ pub(super) struct Acceptor {
     pub(super) backlog: Sender<Link>,
     /// When a rejected certificate was last logged.
     pub(super) warned_at: Mutex<Option<Instant>>,
+    /// The hosts that have been logged for offering no protocol that this endpoint speaks.
+    pub(super) incompatible: Mutex<BTreeSet<IpAddr>>,
 }
 
 impl Acceptor {
@@ -78,6 +85,9 @@ impl Acceptor {
         };
         let connection = match until(deadline, async { connecting?.await }).await {
             Some(Ok(connection)) => connection,
+            Some(Err(error)) if is_other_protocol(&error) && self.is_new_incompatible(address.ip()) => {
+                return tracing::warn!(%address, "refused a node or client: {OTHER_RELEASE}");
+            }
             Some(Err(error)) => {
                 match explain_rejected_certificate(&error).filter(|_| self.may_warn()) {
                     Some(problem) => tracing::warn!(%address, "a peer or client cannot connect: {problem}"),
@@ -105,8 +115,8 @@ impl Acceptor {
         if tls::peer_certificate(&connection).is_none() {
             return close(&connection, CloseCode::FORBIDDEN, tls::NO_CERTIFICATE);
         }
-        let (identity, protocol, version) = match tls::peer_identity_and_protocol(&connection) {
-            Ok((identity, Some((protocol, version)))) => (identity, protocol, version),
+        let (identity, protocol) = match tls::peer_identity_and_protocol(&connection) {
+            Ok((identity, Some(protocol))) => (identity, protocol),
             Ok((_, None)) => return refuse(CloseCode::VIOLATION, NO_PROTOCOL_REASON),
             Err(error) => return refuse(CloseCode::FORBIDDEN, &error.to_string()),
         };
@@ -145,7 +155,6 @@ impl Acceptor {
             streams,
             identity,
             protocol,
-            version,
             side: LinkSide::Acceptor,
             queued_bytes_max: self.options.queued_bytes_max,
             permit,
@@ -155,6 +164,12 @@ impl Acceptor {
             Err(TrySendError::Full(link)) => link.close(CloseCode::BUSY, TOO_BUSY_REASON),
             Err(TrySendError::Closed(link)) => link.close(CloseCode::DONE, "the endpoint was dropped"),
         }
+    }
+
+    /// Whether to log the host. A node or client keeps redialling, from any port.
+    fn is_new_incompatible(&self, host: IpAddr) -> bool {
+        let mut hosts = self.incompatible.lock().unwrap_or_else(PoisonError::into_inner);
+        hosts.len() < INCOMPATIBLE_HOSTS_MAX && hosts.insert(host)
     }
 
     fn may_warn(&self) -> bool {

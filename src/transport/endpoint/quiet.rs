@@ -2,7 +2,7 @@
 //!
 //! QUIC uses the smaller of the two sides' idle timeouts, and the acceptor has to choose its own before the
 //! handshake reveals the protocol. A dialler therefore asks for a quiet link by starting its initial
-//! connection id with a marker. An acceptor that does not know the marker keeps its usual timeout.
+//! connection id with a marker. An acceptor without quiet links keeps its usual timeout.
 
 use std::time::Duration;
 

@@ -21,6 +21,7 @@ use super::{
     truncated_hash,
 };
 use crate::address::{any_port_for, explain_missing_route};
+use crate::error::{OTHER_RELEASE, is_other_protocol};
 use crate::identity::NODE_SERVER_NAME;
 use crate::runtime::{AsyncStd, within};
 use crate::tls;
@@ -100,6 +101,7 @@ async fn dial(address: SocketAddr, fingerprint: Fingerprint) -> Result<quinn::Co
     let endpoint =
         quinn::Endpoint::new(EndpointConfig::default(), None, UdpSocket::bind(local)?, Arc::new(AsyncStd))?;
     match within(TIMEOUT, endpoint.connect_with(config, address, NODE_SERVER_NAME)?).await {
+        Some(Err(error)) if is_other_protocol(&error) => Err(OTHER_RELEASE.into()),
         Some(Err(ConnectionError::TransportError(_))) => {
             Err("its key does not match this invitation, so the secret was not sent".into())
         }

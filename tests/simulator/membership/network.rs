@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::codec;
 use starling_core::config::NodeConfig;
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::client::Health;
-use starling_core::wire::envelope::ProtocolVersion::{V1, V2};
 use starling_core::wire::gossip::{GOSSIP_BYTES_MAX, Gossip};
-use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
+use starling_core::wire::peer::PeerMessage;
 
 use starling_protocol::membership::testing::{address_of, entry_at};
 use starling_protocol::membership::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
@@ -276,11 +276,9 @@ impl Network {
 
     fn transmit(&mut self, from: NodeId, to: Destination, message: Gossip) {
         let gossip = PeerMessage::Gossip(message.clone());
-        let bytes = gossip.to_bytes(V1);
+        let bytes = codec::encode(&gossip);
         assert!(bytes.len() <= GOSSIP_BYTES_MAX, "{} bytes: {message:?}", bytes.len());
-        let without_notes = PeerMessage::Gossip(Gossip::new(message.cluster, message.body.clone()));
-        assert_eq!(PeerMessage::decode(V1, &bytes), Ok(ReceivedMessage::Known(without_notes)));
-        assert_eq!(PeerMessage::decode(V2, &gossip.to_bytes(V2)), Ok(ReceivedMessage::Known(gossip)));
+        assert_eq!(codec::decode(&bytes), Ok(gossip));
         self.bytes += bytes.len() as u64;
         self.messages += 1;
         let has_address =

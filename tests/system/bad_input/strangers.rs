@@ -9,13 +9,15 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, ConnectionError, SendStream};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use starling::protocol::id::{Incarnation, NodeId, RequestId};
+use starling::protocol::codec;
+use starling::protocol::id::{Incarnation, Lsn, NodeId, RequestId};
 use starling::protocol::ring::entry::Name;
 use starling::protocol::ring::view::SlotDigest;
 use starling::protocol::rng::Rng;
+use starling::protocol::wire::boot::BootRecord;
 use starling::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
-use starling::protocol::wire::envelope::{self, Frame, Kind, ProtocolVersion};
-use starling::protocol::wire::peer::{Hello, PeerMessage, ReceivedMessage};
+use starling::protocol::wire::peer::{Hello, PeerMessage};
+use starling::protocol::wire::run_history::RunHistory;
 use starling::transport::authority::Issued;
 use starling::transport::runtime::AsyncStd;
 use starling::transport::{CloseCode, Endpoint, EndpointOptions, Link, LinkError, Protocol};
@@ -126,7 +128,7 @@ fn unfinished_handshakes_do_not_block_others() {
 fn connection_without_a_stream_is_closed() {
     let mut target = TestNode::start();
     let (code, reason) = block_on(async {
-        let (_endpoint, connection) = connect_raw(&target, &client(&target), "starling-client/1").await;
+        let (_endpoint, connection) = connect_raw(&target, &client(&target), Protocol::Client.alpn()).await;
         closed(&connection.unwrap()).await
     });
     assert_eq!(code, u64::from(CloseCode::TOO_SLOW.0), "{reason}");
@@ -139,7 +141,8 @@ fn incomplete_frame_does_not_block_others() {
     let mut target = TestNode::start();
     let issued = client(&target);
     let _held = block_on(async {
-        let (endpoint, connection, mut send) = connect_and_greet(&target, &issued, "starling-client/1").await;
+        let (endpoint, connection, mut send) =
+            connect_and_greet(&target, &issued, Protocol::Client.alpn()).await;
         send.write_all(&1_000_u32.to_le_bytes()).await.unwrap();
         send.write_all(b"the beginning").await.unwrap();
         (endpoint, connection, send)
@@ -153,7 +156,7 @@ fn over_long_frame_closes_the_connection() {
     for length in [(2 << 20) + 1, u32::MAX] {
         let (code, reason) = block_on(async {
             let (_endpoint, connection, mut send) =
-                connect_and_greet(&target, &client(&target), "starling-client/1").await;
+                connect_and_greet(&target, &client(&target), Protocol::Client.alpn()).await;
             send.write_all(&length.to_le_bytes()).await.unwrap();
             closed(&connection).await
         });
@@ -169,14 +172,11 @@ fn malformed_frame_closes_the_connection() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let credentials = target.credentials(Role::Admin);
     let mut rng = Rng::from_number(7);
-    for bytes in [0, 1, 9, 100, 100_000] {
+    // Longer garbage could be a request from a later release, which is refused without closing the link.
+    for bytes in [0, 1, 9, 15] {
         let garbage: Vec<u8> = (0..bytes).map(|_| rng.below(256) as u8).collect();
         let ended = block_on(async {
-            // Use version 1. In version 2, garbage could be a request from a later release, which is rejected
-            // without closing the link.
-            let options =
-                EndpointOptions { newest_version: ProtocolVersion::V1, ..EndpointOptions::dialling_only() };
-            let endpoint = Endpoint::bind(any, &credentials, options).unwrap();
+            let endpoint = Endpoint::bind(any, &credentials, EndpointOptions::dialling_only()).unwrap();
             let mut link = endpoint.connect(target.address(), Protocol::Client).await.unwrap();
             link.sender.push(|out| out.extend_from_slice(&garbage)).unwrap();
             link.receiver.next_batch(&mut Vec::new()).await.unwrap_err()
@@ -210,12 +210,12 @@ fn peer_without_a_valid_hello_is_refused() {
     target.assert_unharmed();
 }
 
-/// Sends messages that only a later release would understand, then `known`, which must still get a response.
+/// Sends a message that only a later release would understand, then `known`, which must still get a response.
 /// Returns the frames received until `is_last` matches.
 async fn send_unknown(link: &mut Link, known: &[u8], is_last: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
-    for number in [0, 77] {
-        link.sender.push(|out| envelope::encode_added(Kind(60_000), number, &"news", out)).unwrap();
-    }
+    link.sender
+        .push(|out| codec::encode_into(&(77_u64, 60_000_u32, 60_000_u32, vec![7_u8; 100_000]), out))
+        .unwrap();
     link.sender.push(|out| out.extend_from_slice(known)).unwrap();
     let (mut all, mut frames) = (Vec::new(), Vec::new());
     while !all.last().is_some_and(|frame: &Bytes| is_last(frame)) {
@@ -233,10 +233,8 @@ fn unknown_request_is_rejected_without_closing_the_connection() {
         Endpoint::bind(any, &target.credentials(Role::Reader), EndpointOptions::dialling_only()).unwrap();
     let answers = block_on(async {
         let mut link = endpoint.connect(target.address(), Protocol::Client).await.unwrap();
-        let mut known = Vec::new();
-        ClientFrame { id: 78, deadline_ms: 1_000, request: Request::Topology }
-            .encode(link.sender.version(), &mut known);
-        let decode = |frame: &[u8]| AnswerFrame::decode(ProtocolVersion::V2, frame).unwrap().unwrap();
+        let known = codec::encode(&ClientFrame { id: 78, deadline_ms: 1_000, request: Request::Topology });
+        let decode = |frame: &[u8]| codec::decode::<AnswerFrame>(frame).unwrap();
         let frames = send_unknown(&mut link, &known, |frame| decode(frame).id == 78).await;
         frames.iter().map(|frame| decode(frame)).collect::<Vec<_>>()
     });
@@ -252,18 +250,28 @@ fn unknown_request_is_rejected_without_closing_the_connection() {
 }
 
 #[test]
-fn unknown_peer_message_is_rejected_without_closing_the_link() {
+fn unknown_peer_message_is_skipped_without_closing_the_link() {
     let mut target = TestNode::start();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let peer = target.authority().issue_node("starling", "n2").unwrap().credentials().unwrap();
     let options = EndpointOptions { accepts: false, ..EndpointOptions::default() };
     let endpoint = Endpoint::bind(any, &peer, options).unwrap();
-    let frames = block_on(async {
+    block_on(async {
         let mut link = endpoint.connect(target.address(), Protocol::Peer).await.unwrap();
-        let encode = |message: PeerMessage| message.to_bytes(ProtocolVersion::V2);
+        let encode = |message: PeerMessage| codec::encode(&message);
         let name = Name::new("n2").unwrap();
-        let hello = Hello { node: NodeId(2), name, cluster: None, incarnation: Incarnation(1) };
+        let hello = Hello {
+            node: NodeId(2),
+            name,
+            cluster: None,
+            incarnation: Incarnation(1),
+            version: "9.0.0".into(),
+        };
         link.sender.push(|out| out.extend_from_slice(&encode(PeerMessage::Hello(hello)))).unwrap();
+        let now =
+            BootRecord { directory: Incarnation(1), incarnation: Incarnation(1), nonce: 1, position: Lsn(0) };
+        let history = PeerMessage::RunHistory(RunHistory { earlier: Vec::new(), now, remembers: None });
+        link.sender.push(|out| out.extend_from_slice(&encode(history))).unwrap();
         // The node rejects this request because its digest matches no slot.
         let (request, digest, key) = (RequestId(5), SlotDigest(0), Bytes::from_static(b"key"));
         let fetch = encode(PeerMessage::Fetch {
@@ -275,27 +283,24 @@ fn unknown_peer_message_is_rejected_without_closing_the_link() {
             attempt: None,
         });
         send_unknown(&mut link, &fetch, |frame| {
-            let message = PeerMessage::decode(ProtocolVersion::V2, frame);
-            matches!(message, Ok(ReceivedMessage::Known(PeerMessage::Refused { request: RequestId(5), .. })))
+            matches!(codec::decode(frame), Ok(PeerMessage::Refused { request: RequestId(5), .. }))
         })
         .await
     });
-    let unsupported: Vec<u64> = frames
-        .iter()
-        .filter_map(|frame| match Frame::open(ProtocolVersion::V2, frame) {
-            Ok(Frame::Added { kind: Kind::UNSUPPORTED, number, .. }) => Some(number),
-            _ => None,
-        })
-        .collect();
-    assert_eq!(unsupported, [77]);
     target.assert_unharmed();
 }
 
 #[test]
-fn unknown_protocol_version_is_refused() {
+fn other_protocol_versions_are_refused_and_logged_once() {
     let mut target = TestNode::start();
-    let (_endpoint, connection) = block_on(connect_raw(&target, &client(&target), "starling-client/99"));
-    let error = connection.unwrap_err().to_string();
-    assert!(error.contains("120"), "expected the TLS alert no_application_protocol: {error}");
+    for alpn in
+        ["starling-client/1", "starling-client/2", "starling-peer/1", "starling-peer/2", "starling-client/99"]
+    {
+        let (_endpoint, connection) = block_on(connect_raw(&target, &client(&target), alpn));
+        let error = connection.unwrap_err().to_string();
+        assert!(error.contains("120"), "expected the TLS alert no_application_protocol: {error}");
+    }
+    target.wait_for_log("it runs another release of Starling");
     target.assert_unharmed();
+    assert_eq!(target.node.log().matches("another release").count(), 1);
 }

@@ -66,20 +66,6 @@ fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
 }
 
 #[test]
-fn increments_are_rejected_while_an_old_node_is_connected() {
-    let cluster = Cluster::of_sample(8);
-    let old = cluster.connect_outdated_node();
-    let increment = ["increment", "visits"];
-    eventually("the old node is detected", || {
-        run(&cluster, &increment).err.contains("cannot store counters: upgrade all nodes first")
-    });
-    let before = visits(&cluster, &[]);
-    drop(old);
-    eventually("the old node is gone", || run(&cluster, &increment).code == Some(0));
-    assert_eq!(visits(&cluster, &[]), before + 1);
-}
-
-#[test]
 fn other_commands_treat_a_counter_as_a_number() {
     let cluster = Cluster::of(1);
     run(&cluster, &["put", "visits", "40"]).ok();

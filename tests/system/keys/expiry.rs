@@ -30,17 +30,6 @@ fn value_expires_on_every_node_including_a_killed_node() {
 }
 
 #[test]
-fn ttl_is_rejected_while_an_old_node_is_connected() {
-    let cluster = Cluster::of_sample(8);
-    let old = cluster.connect_outdated_node();
-    let put = ["put", "k", "v", "--ttl", "1h"];
-    eventually("the old node is detected", || run(&cluster, &put).err.contains("upgrade all nodes first"));
-    run(&cluster, &["put", "k2", "v"]).ok();
-    drop(old);
-    eventually("the old node is gone", || run(&cluster, &put).code == Some(0));
-}
-
-#[test]
 fn an_exported_value_expires_at_the_same_moment_after_its_import() {
     let cluster = Cluster::of(1);
     run(&cluster, &["put", "stays", "v"]).ok();

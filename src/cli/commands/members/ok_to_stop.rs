@@ -1,6 +1,5 @@
 //! `starling members ok-to-stop`: checks that the cluster can spare a node.
 
-use std::cell::Cell;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
@@ -8,16 +7,12 @@ use futures_lite::future::block_on;
 use starling_client::{Client, MemberView, NodeId, Topology};
 use starling_core::ring::view::RingView;
 use starling_core::ring::{SLOTS, Slot};
-use starling_core::wire::count::Count;
-use starling_core::wire::envelope::ProtocolVersion;
-use starling_core::wire::feature::Release;
-use starling_core::wire::release_info::ReleaseInfo;
 use starling_text::parse_wait;
 
 use super::address::{parse_member, resolve};
 use crate::args::connection::ConnectionArgs;
 use crate::cluster::replicas::ReplicaStates;
-use crate::cluster::status::{ask_nodes, connector};
+use crate::cluster::status::connector;
 use crate::cluster::wait::wait_for;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
@@ -77,18 +72,15 @@ impl OkToStopArgs {
             true
         };
         let (timeout, stable) = (self.wait.unwrap_or_default(), self.stable.unwrap_or_default());
-        let warnings = Cell::default();
-        let check = |client: &Client| self.check(client).map(|found| warnings.set(found));
+        let check = |client: &Client| self.check(client);
         let result = wait_for(&connector, timeout, stable, report, check);
         progress.finish_and_clear();
         result.map_err(|why| Failure::Failed(format!("do not stop {node}: {why}")))?;
-        warnings.take().iter().for_each(|warning| eprintln!("warning: {warning}"));
         output::line(&format!("{node} can be stopped"));
         Ok(())
     }
 
-    /// Returns any warnings.
-    fn check(&self, client: &Client) -> Result<Vec<String>, String> {
+    fn check(&self, client: &Client) -> Result<(), String> {
         let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
         let members = self.members(&topology)?;
         let nodes = Vec::from_iter(members.iter().map(|member| member.entry.id));
@@ -98,8 +90,7 @@ impl OkToStopArgs {
         if self.host.is_some() || nodes.len() > 1 {
             check_placement(&topology, &nodes)?;
         }
-        ReplicaStates::ask(client, &topology).check_ok_to_stop(&nodes)?;
-        Ok(migration_warnings(client, &members))
+        ReplicaStates::ask(client, &topology).check_ok_to_stop(&nodes)
     }
 
     /// The members to stop. A mistyped name must not pass as a node that owns nothing.
@@ -126,31 +117,6 @@ impl OkToStopArgs {
     }
 }
 
-/// Warns of the members that an upgrade would leave down, because they have no room to migrate their data.
-fn migration_warnings(client: &Client, members: &[&MemberView]) -> Vec<String> {
-    let versions = block_on(client.program_versions()).unwrap_or_default();
-    let must_migrate = |member: &&&MemberView| {
-        let info = versions.get(&member.entry.id).map(|version| ReleaseInfo { version: version.clone() });
-        member.reachable && Release::of_peer(ProtocolVersion::V2, info.as_ref()) < Release::V0_5
-    };
-    let names = members.iter().filter(must_migrate).map(|member| member.entry.name.clone()).collect();
-    let statuses =
-        ask_nodes(client, names).into_iter().filter_map(|(name, status)| Some((name, status.ok()?)));
-    statuses
-        .filter_map(|(name, status)| {
-            space_warning(name.as_str(), status.count(Count::Keys)?, status.count(Count::DiskFreeBytes)?)
-        })
-        .collect()
-}
-
-/// The estimate is that of `docs/operations/upgrades.md`, for short keys.
-fn space_warning(node: &str, keys: u64, free_bytes: u64) -> Option<String> {
-    let (needed, free) = (keys.saturating_mul(400).div_ceil(1 << 20) + 128, free_bytes >> 20);
-    (free < needed).then(|| {
-        format!("{node} has {free} MiB of free disk space, but an upgrade needs about {needed} MiB to migrate its data")
-    })
-}
-
 /// Checks that every slot has a majority of its replicas on other nodes.
 fn check_placement(topology: &Topology, nodes: &[NodeId]) -> Result<(), String> {
     let entries = topology.members.iter().map(|member| &member.entry);
@@ -167,16 +133,5 @@ fn check_placement(topology: &Topology, nodes: &[NodeId]) -> Result<(), String> 
         slots => {
             Err(format!("{} % of the keys would lose their quorum", (100 * slots).div_ceil(SLOTS.into())))
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn migration_needs_space_for_each_key() {
-        assert_eq!(space_warning("n1", 1 << 20, 528 << 20), None);
-        assert!(space_warning("n1", 1 << 20, 527 << 20).unwrap().contains("about 528 MiB"));
     }
 }

@@ -329,6 +329,7 @@ mod tests {
             replicas: Replicas::default(),
             members: (1..=5).map(member).collect(),
             time: WallTime(1),
+            knows_time: true,
             version: 1,
         }
     }

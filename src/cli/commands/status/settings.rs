@@ -20,7 +20,7 @@ pub(super) struct SettingsReport {
 }
 
 impl SettingsReport {
-    /// Queries the nodes that returned a status. Older releases do not report their settings.
+    /// Queries the nodes that returned a status.
     pub(super) fn ask(client: &Client, answers: &Answers) -> SettingsReport {
         let names = || answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(name, _)| name);
         let replies = block_on(client.batch(names().map(|name| client.settings(name))));

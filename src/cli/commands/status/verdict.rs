@@ -56,9 +56,6 @@ impl Verdict {
             replicas.0.iter().filter(|replica| replica.status.is_some() || replica.is_reached_only_by_peers);
         let up = format!("{} of {} nodes up", up.count(), replicas.0.len());
         let summary = match &problems[..] {
-            [] if replicas.statuses().all(|status| status.count(Count::UpgradeUnfinished) == Some(1)) => {
-                format!("{up}; once you will not roll back, run `starling members finish-upgrade`")
-            }
             [] => up,
             [only] => format!("{up}; {only}"),
             [first, rest @ ..] => format!("{up}; {first} (and {} more)", rest.len()),
@@ -100,11 +97,6 @@ mod tests {
     #[test]
     fn verdict_names_the_most_serious_problem() {
         assert_eq!(line(&healthy(3), 10), "verdict: healthy - 3 of 3 nodes up");
-        let upgraded = line(&healthy(1).with_count(1, "upgrade_unfinished", 1), 10);
-        assert!(
-            upgraded.starts_with("verdict: healthy") && upgraded.contains("finish-upgrade"),
-            "{upgraded}"
-        );
         let skewed = || healthy(3).with(1, |status| status.clock_offset_ms = -900);
         assert_eq!(
             line(&skewed(), 10),

@@ -21,7 +21,7 @@ use crate::requests::get::Get;
 use crate::requests::reading::Reading;
 
 impl Put {
-    /// Lets the coordinator of each attempt read what a delete removes, as clients before 0.6.0 do.
+    /// Lets the coordinator of each attempt read what a delete removes.
     #[doc(hidden)]
     pub fn blind(self) -> Put {
         Put { deletes_key: false, ..self }
@@ -45,7 +45,7 @@ impl Put {
             if must_read {
                 self.read_context(until).await?;
             }
-            let context = self.mutation.context().map(|token| token.split().0);
+            let context = self.mutation.context().map(|token| token.without_marks());
             let mut failed = match self.clone().run_operations(&mut false).await {
                 Ok((key, mut success)) => {
                     // Next to a concurrent value, the node echoes the request's context, which the caller has not sent.

@@ -162,7 +162,7 @@ impl Run {
             Step::Merge { from, to } => {
                 let (record, naive) = (self.replicas[from].record.clone(), self.replicas[from].naive.clone());
                 let to = &mut self.replicas[to];
-                let change = Change::merge(record, to.actor, RecordAge::default());
+                let change = Change::Merge { record, own: to.actor, age: RecordAge::default() };
                 let merged = match Record::apply(&change, Some(&to.record)) {
                     Applied::Changed { record, amnesia: false } => record,
                     Applied::Unchanged { record } => {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Parts, Record, RecordFormat, RecordHash};
+use super::{Parts, Record, RecordHash};
 use crate::id::{Actor, GcEpoch};
 use crate::time::WallTime;
 
@@ -21,8 +21,6 @@ pub struct Compact {
     pub writing: Vec<Actor>,
     /// Marks of operations that started before this node time are dropped.
     pub marks_before: WallTime,
-    /// The newest format that the result may use.
-    pub format: RecordFormat,
 }
 
 impl Record {

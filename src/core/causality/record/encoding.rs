@@ -41,7 +41,7 @@ impl Record {
             + expiries
             + 4 * self.parts.fields.len() as u64
             + register
-            + self.parts.format_12_len()
+            + self.parts.late_and_retained_len()
     }
 
     /// The encoded size of a record with the given numbers of context entries, empty values and operation
@@ -54,8 +54,8 @@ impl Record {
 }
 
 impl Parts {
-    /// The encoded size of the pseudo-siblings of format 12.
-    fn format_12_len(&self) -> u64 {
+    /// The encoded size of the late increments and the retained marks.
+    fn late_and_retained_len(&self) -> u64 {
         let RetainedMarks { live, pins, .. } = &self.retained;
         let retained = 17 + (8 + self.siblings.live.len() + 16 * live.len()) + (8 + 32 * pins.len()) + 8;
         let counting = |counting: &Counting| 8 + 16 * counting.base.len() + 16;

@@ -129,15 +129,6 @@ impl Record {
         &self.parts.fields
     }
 
-    /// Replaces the record's tags with those of `tags` that name its values. Responses carry the tags
-    /// separately, because clients before 0.4.0 could not decode a record that has any.
-    #[doc(hidden)]
-    pub fn set_field_tags(&mut self, tags: &[FieldTag]) {
-        let parts = Arc::make_mut(&mut self.parts);
-        parts.fields.clear();
-        parts.settle_fields(tags);
-    }
-
     fn unexpired_at(&self, now: WallTime) -> impl Iterator<Item = &Sibling> {
         self.siblings()
             .iter()

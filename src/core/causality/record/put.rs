@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Applied, MapWrite, PINS_MAX, Pin, Record, RecordFormat, Refusal, Size};
+use super::{Applied, MapWrite, PINS_MAX, Pin, Record, Refusal, Size};
 use crate::causality::{Dot, OperationId, OperationMark, RecordAge, START_ERROR_MAX, VersionVector};
 use crate::config::Limits;
 use crate::time::WallTime;
@@ -38,8 +38,6 @@ pub struct Put {
     pub now: Option<WallTime>,
     /// Whether to pin the mark that the put writes or adopts.
     pub pin: Pin,
-    /// The newest format that the result may use.
-    pub format: RecordFormat,
 }
 
 /// The effect of a [`Put`].
@@ -84,7 +82,6 @@ impl Put {
             at_most_once: false,
             now: None,
             pin: Pin::No,
-            format: RecordFormat::V12,
         }
     }
 

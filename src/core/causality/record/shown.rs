@@ -6,16 +6,15 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::expiry::Expiry;
-use super::{Record, RecordFormat, Sibling};
+use super::{Record, Sibling};
 use crate::time::WallTime;
 
 impl Record {
     /// Returns the record as clients see it at node time `now`: expired values become deletions, and a
-    /// counter becomes a single number. Clients built against 0.1.0 can decode the result, unless it is a
-    /// map. It is for display only, and must not be merged or stored.
+    /// counter becomes a single number. The result is for display only, and must not be merged or stored.
     #[must_use]
     pub fn shown_at(&self, now: WallTime) -> Record {
-        if RecordFormat::of(self) == RecordFormat::V1 {
+        if self.is_plain() {
             return self.clone();
         }
         let mut shown = self.clone();

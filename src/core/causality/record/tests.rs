@@ -265,7 +265,7 @@ fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
     let before = after(&absent(), put(&[], dot_a(1), "tea"));
     let lost = after(&before, put(&[dot_a(1)], dot_a(2), "coffee"));
     let detects_amnesia = |record: &Record, own| {
-        let change = Change::merge(record.clone(), own, RecordAge::default());
+        let change = Change::Merge { record: record.clone(), own, age: RecordAge::default() };
         match Record::apply(&change, Some(&before)) {
             Applied::Changed { amnesia, .. } => amnesia,
             other => panic!("unexpected merge result: {other:?}"),
@@ -273,7 +273,7 @@ fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
     };
     assert!(detects_amnesia(&lost, Actor(1)), "Ann has forgotten her second write");
     assert!(!detects_amnesia(&lost, Actor(2)), "Bob can merge the same record normally");
-    let change = Change::merge(before.clone(), Actor(1), RecordAge::default());
+    let change = Change::Merge { record: before.clone(), own: Actor(1), age: RecordAge::default() };
     assert_eq!(Record::apply(&change, Some(&lost)), Applied::Unchanged { record: lost });
 }
 

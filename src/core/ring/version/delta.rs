@@ -1,8 +1,6 @@
 //! A ring version, encoded as the step from its predecessor. The leader of a ring change sends each version to
 //! every member, so with whole member lists its traffic would grow with the square of the cluster size.
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -13,15 +11,12 @@ use crate::ring::member::RingMember;
 use crate::ring::replicas::ReplicaChange;
 
 /// The difference between a ring version and its predecessor.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingDelta {
     version: RingVersion,
     step: Step,
     /// A hash of the result. After a forced removal, two nodes may disagree on the predecessor.
     hash: u64,
-    /// The result, which the sender keeps for peers that do not understand deltas.
-    #[serde(skip)]
-    whole: Option<Arc<VersionedRing>>,
 }
 
 /// The ways in which one version can follow another.
@@ -42,20 +37,14 @@ pub(super) enum Step {
         nodes: Vec<NodeId>,
         are_lost: bool,
     },
-    EnableMaps,
-    FinishUpgrade,
+    Renumber,
 }
 
 impl RingDelta {
     /// Returns `None` if `next` is not a valid successor of `ring`.
     #[must_use]
     pub fn between(ring: &VersionedRing, next: &VersionedRing) -> Option<RingDelta> {
-        Some(RingDelta {
-            version: next.version,
-            step: Step::between(ring, next)?,
-            hash: hash(next),
-            whole: Some(Arc::new(next.clone())),
-        })
+        Some(RingDelta { version: next.version, step: Step::between(ring, next)?, hash: hash(next) })
     }
 
     /// The version that the delta leads to.
@@ -69,19 +58,7 @@ impl RingDelta {
     pub fn apply(&self, ring: &VersionedRing) -> Option<VersionedRing> {
         self.step.apply(ring).filter(|next| hash(next) == self.hash)
     }
-
-    pub(crate) fn whole(&self) -> Option<VersionedRing> {
-        self.whole.as_deref().cloned()
-    }
 }
-
-impl PartialEq for RingDelta {
-    fn eq(&self, other: &RingDelta) -> bool {
-        (self.version, &self.step, self.hash) == (other.version, &other.step, other.hash)
-    }
-}
-
-impl Eq for RingDelta {}
 
 impl Step {
     pub(super) fn between(ring: &VersionedRing, next: &VersionedRing) -> Option<Step> {
@@ -93,15 +70,7 @@ impl Step {
         let is_new = |member: &&RingMember| ring.members.get(member.node) != Some(member);
         let candidates = match &next.stage {
             RingStage::Stable => {
-                vec![
-                    Step::Finish,
-                    Step::Cancel,
-                    Step::CallOff,
-                    release(false),
-                    release(true),
-                    Step::EnableMaps,
-                    Step::FinishUpgrade,
-                ]
+                vec![Step::Finish, Step::Cancel, Step::CallOff, release(false), release(true), Step::Renumber]
             }
             RingStage::Preparing { next: members } => vec![Step::Prepare {
                 added_or_changed: members.as_slice().iter().filter(is_new).cloned().collect(),
@@ -126,8 +95,7 @@ impl Step {
                 ring.prepare_with_replicas(RingMembers::new(members).ok()?, lost, given_up, *replicas).ok()
             }
             Step::EnterJoint => ring.enter_joint(),
-            Step::EnableMaps => ring.enable_maps(),
-            Step::FinishUpgrade => ring.finish_upgrade(),
+            Step::Renumber => ring.renumber(),
             Step::Finish => ring.finish(),
             Step::Cancel => ring.cancel(),
             Step::CallOff => ring.call_off(),
@@ -143,9 +111,6 @@ fn hash(ring: &VersionedRing) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::{Ballot, Proposal, Request};
-    use crate::id::Actor;
-    use crate::wire::ring::RingMessage;
 
     #[test]
     fn deltas_stay_small_in_a_large_ring() {
@@ -163,20 +128,5 @@ mod tests {
                 Some(&pair[1])
             );
         }
-    }
-
-    #[test]
-    fn older_releases_get_whole_rings() {
-        let ring = VersionedRing::bootstrapped(RingMembers::of_ids(0..3));
-        let next = ring.prepare(RingMembers::of_ids(0..4)).unwrap();
-        let delta = RingDelta::between(&ring, &next).unwrap();
-        let chosen = RingMessage::Deltas { deltas: vec![delta.clone()] };
-        assert_eq!(chosen.without_deltas(), Some(RingMessage::Versions { rings: vec![next.clone()] }));
-        let (version, ballot) = (next.version(), Ballot { round: 1, actor: Actor(1) });
-        let request = Request::Accept(Proposal { ballot, value: next });
-        assert_eq!(
-            RingMessage::AcceptDelta { ballot, delta }.without_deltas(),
-            Some(RingMessage::Request { version, request, generations: None })
-        );
     }
 }

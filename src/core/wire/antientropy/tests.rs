@@ -3,10 +3,10 @@ use std::path::PathBuf;
 
 use super::*;
 use crate::causality::{Applied, Change, Dot, OperationId, Put, PutKind};
+use crate::codec;
 use crate::id::Actor;
 use crate::time::{Timestamp, WallTime};
-use crate::wire::envelope::ProtocolVersion::V1;
-use crate::wire::peer::{PeerMessage, ReceivedMessage};
+use crate::wire::peer::PeerMessage;
 
 fn item() -> Item {
     let put = Put::new(
@@ -72,23 +72,22 @@ fn one_of_each() -> Vec<AntiEntropyMessage> {
 #[test]
 fn wire_bytes_equals_the_encoded_length() {
     for message in one_of_each() {
-        let bytes = PeerMessage::AntiEntropy(message.clone()).to_bytes(V1).len() as u64;
+        let bytes = codec::encode(&PeerMessage::AntiEntropy(message.clone())).len() as u64;
         let empty_list_of_entries = if let AntiEntropyMessage::Refused { .. } = message { 8 } else { 0 };
         assert_eq!(message.wire_bytes() + empty_list_of_entries, bytes, "{message:?}");
     }
     let busy = AntiEntropyMessage::Refused { id: QuestionId(1), reason: SessionRefusal::Busy };
-    assert_eq!(busy.wire_bytes(), PeerMessage::AntiEntropy(busy).to_bytes(V1).len() as u64);
+    assert_eq!(busy.wire_bytes(), codec::encode(&PeerMessage::AntiEntropy(busy)).len() as u64);
 }
 
-/// Pins the wire format, which must stay compatible with released nodes. `STARLING_BLESS=1` rewrites the
+/// Pins the wire format. `STARLING_BLESS=1` rewrites the
 /// golden file; any change to it is a protocol change.
 #[test]
 fn the_bytes_match_the_pinned_format() {
     let mut text =
         String::from("# One exchange message of each kind, a line each, as it travels between nodes.\n");
     for message in one_of_each() {
-        PeerMessage::AntiEntropy(message)
-            .to_bytes(V1)
+        codec::encode(&PeerMessage::AntiEntropy(message))
             .iter()
             .for_each(|byte| write!(text, "{byte:02x}").unwrap());
         text.push('\n');
@@ -103,9 +102,6 @@ fn the_bytes_match_the_pinned_format() {
     for (line, message) in lines.zip(one_of_each()) {
         let bytes: Vec<u8> =
             (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect();
-        assert_eq!(
-            PeerMessage::decode(V1, &bytes),
-            Ok(ReceivedMessage::Known(PeerMessage::AntiEntropy(message)))
-        );
+        assert_eq!(codec::decode(&bytes), Ok(PeerMessage::AntiEntropy(message)));
     }
 }

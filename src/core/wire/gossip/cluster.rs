@@ -21,26 +21,13 @@ pub struct Cluster {
     pub secret: ClusterSecret,
     /// The replication factor at bootstrap. A later ring version may state another.
     pub replicas: Replicas,
-    #[serde(rename = "founders")]
     pub initial_members: InitialMembers,
 }
 
-/// The id of the secret of a cluster that starts with data format 12. [`Cluster`] has a frozen encoding, and the id
-/// is its only spare byte. Every release stores that byte and passes it on.
-const FORMAT_12_KEY_ID: u8 = 2;
-
 impl Cluster {
-    /// Makes a new cluster start with [format 12](VersionedRing::record_format).
-    #[must_use]
-    pub fn with_format_12(mut self) -> Cluster {
-        self.secret.key_id = FORMAT_12_KEY_ID;
-        self
-    }
-
     /// The first version of the cluster's ring. Fails if there are no initial members.
     pub fn first_ring(&self) -> Result<VersionedRing, BadRingChange> {
-        let ring = VersionedRing::bootstrapped(self.initial_members.ring_members()?);
-        Ok(if self.secret.key_id == FORMAT_12_KEY_ID { ring.with_format_12() } else { ring })
+        Ok(VersionedRing::bootstrapped(self.initial_members.ring_members()?))
     }
 }
 

@@ -67,7 +67,6 @@ pub struct BootstrapPromise {
     /// The proposed replication factor.
     pub replicas: Replicas,
     /// The proposed initial members.
-    #[serde(rename = "founders")]
     pub initial_members: InitialMembers,
 }
 
@@ -140,8 +139,6 @@ pub(crate) struct Bootstrap {
     /// cluster with the remaining candidates.
     pub(super) excluded_by: Option<ClusterId>,
     is_creating_cluster: bool,
-    /// Whether this node, and all nodes that have confirmed one of its proposals, support data format 12.
-    pub(super) has_format_12: bool,
 }
 
 impl Bootstrap {
@@ -169,7 +166,6 @@ impl Bootstrap {
             yielded_to: None,
             excluded_by: None,
             is_creating_cluster: false,
-            has_format_12: config.bootstraps_format_12,
         }
     }
 
@@ -560,7 +556,6 @@ impl Bootstrap {
             replicas: promise.replicas,
             initial_members: promise.initial_members.clone(),
         };
-        let cluster = if self.has_format_12 { cluster.with_format_12() } else { cluster };
         actions.push(BootstrapAction::SaveCluster(cluster));
     }
 

@@ -349,7 +349,7 @@ fn node_stops_when_a_member_reports_its_directory_as_stale() {
     let out = harness.answer(PEER, Some(remembers));
     assert_eq!(out, [Output::Notice(Notice::Denied { by: PEER, remembers, claim })]);
     assert_eq!((harness.status(), harness.node.next_deadline()), (SlotStatus::Closed, Moment::NEVER));
-    assert_eq!(harness.node.hello(), None);
+    assert_eq!(harness.node.hello("1.2.3"), None);
     assert_eq!(harness.answer(THIRD, None), [], "it does nothing from now on");
 }
 

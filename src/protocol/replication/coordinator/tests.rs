@@ -146,7 +146,7 @@ fn explain_omits_records_that_do_not_fit_in_the_response() {
         (2, vec![Code::RecordTooLarge])
     );
     let mut bytes = Vec::new();
-    answer.encode_payload(&mut bytes);
+    starling_core::codec::encode_into(&answer, &mut bytes);
     assert!(bytes.len() < RESPONSE_BYTES_MAX);
 }
 

@@ -345,7 +345,7 @@ impl QuorumRead {
     }
 
     /// Merges the replies.
-    pub(crate) fn finish(&mut self, env: &ReplicationEnv<'_>) -> MergedReplies {
+    pub(crate) fn finish(&mut self) -> MergedReplies {
         let replies = std::mem::take(&mut self.replies);
         let from = replies.iter().map(|(replica, _)| *replica).collect();
         let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
@@ -356,15 +356,11 @@ impl QuorumRead {
             return MergedReplies { record: None, from, stale: Vec::new(), epoch };
         };
         let (first, mut merged) = replies.swap_remove(first);
-        let (mut is_first_stale, before) = (false, merged.clone());
+        let mut is_first_stale = false;
         if let Some(merged) = &mut merged {
             for record in replies.iter().filter_map(|(_, record)| record.as_ref()) {
                 is_first_stale |= record != merged && merged.merge(record);
             }
-        }
-        if is_first_stale {
-            merged = merged.map(|merged| env.node.slots.storable(merged));
-            is_first_stale = merged != before;
         }
         let others = replies.iter().filter(|(_, record)| *record != merged).map(|(replica, _)| *replica);
         let stale = is_first_stale.then_some(first).into_iter().chain(others).collect();

@@ -58,8 +58,7 @@ impl Operation for StalenessCheck {
             QuorumStatus::Pending => return Progress::Pending,
             QuorumStatus::Impossible => env.reads.staleness.unanswered += 1,
             QuorumStatus::Reached => {
-                let is_stale =
-                    self.read.finish(env).record.is_some_and(|record| self.missed_write_in(&record));
+                let is_stale = self.read.finish().record.is_some_and(|record| self.missed_write_in(&record));
                 env.reads.staleness.compared += 1;
                 env.reads.staleness.stale += u64::from(is_stale);
             }

@@ -248,7 +248,7 @@ impl ConditionalPut {
         match status {
             QuorumStatus::Pending => Progress::Pending,
             QuorumStatus::Reached => {
-                let replies = read.finish(env);
+                let replies = read.finish();
                 self.on_read(replies, env)
             }
             QuorumStatus::Impossible => {

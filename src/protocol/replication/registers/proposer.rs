@@ -36,9 +36,6 @@ const BACKOFF_PHASES: u32 = 8;
 /// The upper limit for the backoff between ballots.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// A state must be proposed within this time of the start of its ballot.
-const BALLOT_LIFETIME: Duration = Duration::from_secs(20);
-
 /// A node issues the ballots of all registers from one counter, so one register whose ballot is ahead of node
 /// time also raises the ballots of the others. If the counter gets further ahead than this, it is reset. See
 /// `BallotIssuer::issue_from`.
@@ -66,8 +63,6 @@ pub(crate) struct RegisterProposer {
     /// How many replicas must accept the state. At least a majority is always required.
     w: Level,
     ballot: Ballot,
-    /// When the ballot started, in node time.
-    started: WallTime,
     phase: Phase,
     phase_began: Moment,
     /// The requests of this phase.
@@ -151,7 +146,6 @@ impl RegisterProposer {
             found: None,
             w: Level::Majority,
             ballot: Ballot { round: 0, actor: env.node.actor },
-            started: env.node.node_time(),
             phase: Phase::Preparing { replies: Vec::new() },
             phase_began: env.node.now.monotonic,
             round: Round::resending_after(env.config.resend_after, voters(key, Level::Majority, env), env),
@@ -196,13 +190,12 @@ impl RegisterProposer {
     /// ballot: if the key is written again, the new ballots are still higher than any that a lagging replica
     /// remembers.
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
-        self.started = env.node.node_time();
         // If the clocks have jumped back since GC removed the register, only this limit keeps its fencing tokens
         // increasing.
         let collected = env.node.slots.gc_epochs.newest(Slot::of_key(&self.key)).forgotten;
         // Ballots never fall, so one from a clock that is ahead would delay the register's GC for that long.
         let client_time = self.write.as_ref().map(|write| write.operation.started).unwrap_or_default();
-        let time = if env.node.time().is_known() { self.started } else { client_time };
+        let time = if env.node.time().is_known() { env.node.node_time() } else { client_time };
         let round = Timestamp::at(time.max(collected)).0;
         planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
@@ -346,11 +339,6 @@ impl RegisterProposer {
                 for record in replies.into_iter().filter_map(|(_, reply)| reply.record) {
                     merged.merge(&record);
                 }
-                // Tombstone GC in releases before 0.4.0 voids old promises, so do not propose at an old ballot.
-                if self.started.plus(BALLOT_LIFETIME) < env.node.node_time() {
-                    self.begin_ballot(env);
-                    return Step::Pending;
-                }
                 // A value's version is its timestamp, and the new value gets this ballot's round as its
                 // version. Versions must increase, but a value from a plain write got its timestamp from
                 // another clock, which may be ahead of this ballot. In that case, retry with a higher ballot.
@@ -373,7 +361,6 @@ impl RegisterProposer {
                     merged.drop_marks_ahead_of(now, self.ballot);
                 }
                 let (state, decision) = merged.next_state(self.ballot, self.write.as_ref(), now);
-                let state = env.node.slots.storable(state);
                 self.may_be_done |= matches!(decision, Some(Decision::Done(_)));
                 self.begin_phase(Phase::Accepting { state, epoch, decision }, env);
                 Step::Pending

@@ -67,7 +67,6 @@ pub(crate) fn submit(
         at_most_once: write.mutation.has_idempotency_key(),
         now: (write.mutation.has_idempotency_key() && time.is_known()).then_some(time.now),
         pin: pins::pin_of(write, env),
-        format: env.node.slots.format,
     };
     env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
     Ok(dot)

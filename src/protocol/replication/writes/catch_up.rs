@@ -95,7 +95,7 @@ impl CatchUp {
             QuorumStatus::Reached => {
                 // If the client has timed out, do not start to write now.
                 check_deadline(env)?;
-                let MergedReplies { record, epoch, .. } = self.read.finish(env);
+                let MergedReplies { record, epoch, .. } = self.read.finish();
                 let record = record.unwrap_or_default();
                 // A delete without a context writes a tombstone even if the key is absent, because the tombstone
                 // carries the operation's mark. Without the mark, a delayed attempt of the same delete would not be

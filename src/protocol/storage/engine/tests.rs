@@ -59,7 +59,7 @@ fn flush_batch(engine: &mut Engine<MemoryStore>) {
 }
 
 fn merge(record: Record) -> Change {
-    Change::merge(record, Actor(99), RecordAge::default())
+    Change::Merge { record, own: Actor(99), age: RecordAge::default() }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Example-based tests for counters.
 
 use super::*;
-use crate::causality::{Compact, RecordFormat};
+use crate::causality::Compact;
 use crate::id::GcEpoch;
 use crate::planted::{self, Planted};
 
@@ -94,8 +94,7 @@ fn overflowing_increment_is_refused() {
 fn compacted(record: &Record, epoch: u64, writing: &[Actor]) -> Record {
     let certified = record.hash(b"k");
     let (epoch, marks_before) = (GcEpoch(epoch), WallTime::default());
-    let round =
-        Compact { certified, epoch, writing: writing.to_vec(), marks_before, format: RecordFormat::V12 };
+    let round = Compact { certified, epoch, writing: writing.to_vec(), marks_before };
     match Record::apply(&Change::Compact(round), Some(record)) {
         Applied::Changed { record, .. } | Applied::Unchanged { record } => record,
         other => panic!("unexpected GC round result: {other:?}"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::causality::{Compact, RecordFormat};
+use crate::causality::Compact;
 use crate::id::GcEpoch;
 use crate::planted::{self, Planted};
 
@@ -16,7 +16,7 @@ fn retry(number: u64, put: Put) -> Put {
 
 fn released(record: &Record, certified: RecordHash) -> Record {
     let (writing, marks_before) = Default::default();
-    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before, format: RecordFormat::V12 };
+    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before };
     match Record::apply(&Change::Compact(round), Some(record)) {
         // The storage engine makes this check.
         Applied::Changed { record: released, .. } if record.has_certified_pins(certified) => released,
@@ -64,7 +64,7 @@ fn an_increment_drops_the_mark_of_the_old_deletion_that_it_replaces() {
     let deleted = after(&absent(), attempt_of(1, delete(&[], dot_a(1))));
     let deleted = after(&deleted, attempt_of(MUCH_LATER, delete(&[], dot_b(1))));
     let counter = after(&deleted, Put { kind: PutKind::Increment(1), base: None, ..put(&[], dot_a(2), "") });
-    assert_eq!(RecordFormat::of(&deleted), RecordFormat::V12);
+    assert!(!deleted.parts.retained.is_empty());
     assert_eq!(codec::decode::<Record>(&codec::encode(&counter)).unwrap(), counter);
 }
 

@@ -1,7 +1,7 @@
 //! Example-based tests for registers, and their merge laws.
 
 use super::*;
-use crate::causality::{Compact, RecordFormat, Session};
+use crate::causality::{Compact, Session};
 use crate::codec;
 use crate::consensus::Ballot;
 use crate::id::GcEpoch;
@@ -36,7 +36,7 @@ fn plain_value_is_the_first_state_and_later_plain_values_are_dropped() {
     let (register, decision) = decide(&plain, 7, &write(Condition::Value("old".into()), "new", 1));
     assert!(is_done(decision) && register.is_settled());
     assert_eq!(register.values(), ["new"]);
-    assert_eq!(RecordFormat::of(&register.shown_at(NOW)), RecordFormat::V1, "0.1.0 clients can decode it");
+    assert!(register.shown_at(NOW).is_plain());
     let late = after(&plain, put(&[], dot_b(9), "late"));
     assert_eq!(register.merged(&late), register);
     assert_eq!(late.merged(&register), register);
@@ -156,7 +156,6 @@ fn garbage_collected_register_accepts_plain_values_again() {
         epoch: GcEpoch(1),
         writing: Vec::new(),
         marks_before: WallTime::default(),
-        format: RecordFormat::V12,
     };
     let Applied::Changed { record: closed, .. } = Record::apply(&Change::Compact(round), Some(&deleted))
     else {
@@ -295,4 +294,16 @@ fn delete_discards_late_increments_only_if_it_finds_a_value() {
     assert!(keeps_counting(&register(Some(NOW)), Guard::Condition(Condition::Absent)));
     assert!(keeps_counting(&absent(), Guard::Atomic(Expected::Revision(absent().revision_at(NOW)))));
     assert!(!keeps_counting(&register(None), Guard::Condition(Condition::Version(7))));
+}
+
+/// Directories up to format 11 hold such registers.
+#[test]
+fn register_that_never_started_counting_does_not_count_its_sums_twice() {
+    let counter = after(&absent(), Put { kind: PutKind::Increment(2), base: None, ..put(&[], dot_a(1), "") });
+    let (mut register, _) = decide(&counter, 7, &write(Condition::Value("2".into()), "3", 1));
+    std::sync::Arc::make_mut(&mut register.parts).late = None;
+    let met = register.merged(&counter);
+    assert_eq!(met, counter.merged(&register));
+    assert!(!met.has_late_increments());
+    assert_eq!(met.merged(&met.next_state(ballot(8), None, NOW).0).shown_at(NOW).values(), ["3"]);
 }

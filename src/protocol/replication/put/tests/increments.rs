@@ -1,8 +1,6 @@
 //! Tests for counter increments.
 
 use starling_core::causality::OperationId;
-use starling_core::wire::client_frame::{ClientFrame, ReceivedRequest};
-use starling_core::wire::envelope::{self, Kind, ProtocolVersion};
 
 use super::*;
 use crate::replication::state::increments::RecentIncrements;
@@ -102,25 +100,4 @@ fn refused_increment_can_be_retried() {
     harness.records.clear();
     start_put(&mut harness, increment(5));
     assert_eq!(sum(&harness), ["5"]);
-}
-
-#[test]
-fn increment_with_a_value_is_refused_whether_or_not_it_was_forwarded() {
-    let (mut put_frame, mut frame) = (Vec::new(), Vec::new());
-    ClientFrame { id: 1, deadline_ms: 1_000, request: Request::Write(put("6")) }
-        .encode(ProtocolVersion::V1, &mut put_frame);
-    envelope::encode_added(Kind::ADDING, 1, &(bytes::Bytes::from(put_frame), 5), &mut frame);
-    let Ok(ReceivedRequest::Known(ClientFrame { request, .. })) =
-        ClientFrame::decode(ProtocolVersion::V2, &frame)
-    else {
-        panic!()
-    };
-    let mut harness = Harness::new();
-    let out = harness.send_request(request.clone());
-    assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::BadRequest)));
-    let refusal = Answer::Written(written_answer(&out));
-    let out = harness.receive_forwarded(B, 1, request);
-    assert!(
-        matches!(&out[..], [Output::Send { message: PeerMessage::Forwarded { answer, .. }, .. }] if *answer == refusal)
-    );
 }

@@ -260,7 +260,8 @@ impl Poll {
                 }
                 at = at.max(written_at(&state));
                 let answer = shown(Some(&state), &key, Vec::new(), env);
-                changes.push((at, KeyChange::new(key.clone(), answer, Lineage::of(&state))));
+                changes
+                    .push((at, KeyChange { key: key.clone(), state: answer, lineage: Lineage::of(&state) }));
             }
             if report.is_undecided {
                 undecided.push(key);

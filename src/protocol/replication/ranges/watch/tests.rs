@@ -1,6 +1,5 @@
 use starling_core::causality::{
     Applied, Change, Compact, ConditionalWrite, Dot, Expected, Guard, OperationId, Put, PutKind, Record,
-    RecordFormat,
 };
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId};
@@ -83,7 +82,7 @@ fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
 fn write_that_races_with_a_gc_round_is_not_missed() {
     let old = &put(&put(&Record::default(), 1), 2);
     let (certified, writing, marks_before) = (old.hash(b"k"), Vec::new(), WallTime(3));
-    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before, format: RecordFormat::V12 };
+    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before };
     let Applied::Changed { record: compacted, .. } = Record::apply(&Change::Compact(round), Some(old)) else {
         panic!()
     };
@@ -136,13 +135,7 @@ fn register_that_was_collected_before_a_majority_showed_its_deletion_is_undecide
     let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
     let last = &swap(first, 2);
     let (certified, marks_before) = (last.hash(b"k"), WallTime(9));
-    let close = Change::Compact(Compact {
-        certified,
-        epoch: GcEpoch(1),
-        writing: Vec::new(),
-        marks_before,
-        format: RecordFormat::V12,
-    });
+    let close = Change::Compact(Compact { certified, epoch: GcEpoch(1), writing: Vec::new(), marks_before });
     let Applied::Changed { record: closed, .. } = Record::apply(&close, Some(last)) else { panic!() };
     assert_eq!(report(&[first, none, none], &[(OWN, last), (OWN, &closed)]), "?");
     assert_eq!(report(&[last, last, none], &[(OWN, &closed)]), "");

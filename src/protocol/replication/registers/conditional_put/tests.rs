@@ -173,22 +173,6 @@ fn vote_of_a_replica_that_has_promised_a_higher_ballot_does_not_count() {
 }
 
 #[test]
-fn nothing_is_proposed_under_an_old_ballot() {
-    let mut harness = Harness::new();
-    harness.send_request_within(Duration::from_secs(60), put_if(Condition::Absent, 1));
-    run_disk(&mut harness);
-    run_disk(&mut harness);
-    let promise = sent_to(B, &harness.fetched_from(B, None)).remove(0);
-    run_disk(&mut harness);
-    harness.now.wall = harness.now.wall.plus(Duration::from_secs(21));
-    let next = sent_to(B, &harness.fetched_from(B, Some(&promise))).remove(0);
-    assert!(
-        next.accepted().is_none() && next.promised() > promise.promised(),
-        "it starts a new ballot: {next:?}"
-    );
-}
-
-#[test]
 fn put_with_a_context_replaces_a_register_unless_that_has_changed() {
     let mut harness = Harness::new();
     let first = proposed(&mut harness, put_if(Condition::Absent, 1));

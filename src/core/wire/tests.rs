@@ -1,33 +1,30 @@
-//! Pins the bytes of every request, response and peer message, in each protocol version that can carry it.
-//! `STARLING_BLESS=1` rewrites the files in `tests/golden`. If an existing line in those files changes, the
-//! wire format is no longer compatible with released nodes and clients.
+//! Checks that every request, response and peer message survives its encoding, and that messages can evolve.
 
-use std::fmt::{Debug, Write as _};
+use std::fmt::Debug;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::antientropy::AntiEntropyMessage;
 use super::boot::LogProgress;
 use super::changes::{HistoryMessage, KeyChange, WatchCursor};
 use super::client::*;
-use super::client_frame::ReceivedRequest;
 use super::digest_read::Equal;
-use super::envelope::ProtocolVersion::{self, V1, V2};
-use super::envelope::{self, Kind};
 use super::gc::GcMessage;
 use super::gossip::{Body, Gossip};
 use super::history::HistoryQuery;
 use super::insert::{InsertMessage, Insertion};
 use super::keys::{KeyRange, KeysMessage};
-use super::peer::{Hello, PeerMessage, PeerRefusal, ReceivedMessage};
+use super::peer::{Hello, KeyedAttempt, PeerMessage, PeerRefusal};
 use super::ring::RingMessage;
 use crate::causality::{
-    Condition, ContextToken, Dot, Expected, FieldTag, Item, OperationId, Record, RecordHash, Refusal,
-    Revision, Sibling,
+    Condition, ContextToken, Dot, Expected, FieldTag, Item, OperationId, Record, RecordHash, Revision,
+    Sibling,
 };
+use crate::codec::{self, named};
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId, Place, RequestId};
 use crate::ring::edit::{self, RingEdit};
 use crate::ring::entry::{Entry, Name, Phase};
@@ -36,6 +33,7 @@ use crate::ring::replicas::Replicas;
 use crate::ring::slot::Slot;
 use crate::ring::version::{RingMembers, RingVersion, VersionedRing};
 use crate::ring::view::SlotDigest;
+use crate::rng::Rng;
 use crate::time::{Timestamp, WallTime};
 
 const NODE: NodeId = NodeId(0xa1);
@@ -56,7 +54,7 @@ fn context() -> Option<ContextToken> {
 
 /// A context with an empty version vector, followed by marks.
 fn marked_context() -> Option<ContextToken> {
-    Some(ContextToken::from(Bytes::from(vec![0; 34])).join(b"marks"))
+    Some(Bytes::from([&[0; 34][..], b"marks"].concat()).into())
 }
 
 fn name() -> Name {
@@ -72,16 +70,6 @@ fn write(mutation: Mutation) -> Request {
     Request::Write(Write { key: key(), mutation, operation, attempt: 2, w, sloppy: true, sent: None })
 }
 
-/// Encodes a write in protocol version 1, wraps it in a version 2 extension frame of type `kind`, and decodes
-/// the result. `body` takes the encoded write and returns the frame's fields.
-fn extended<T: serde::Serialize>(kind: Kind, mutation: Mutation, body: impl Fn(Bytes) -> T) -> Request {
-    let (mut message, mut frame) = (Vec::new(), Vec::new());
-    ClientFrame { id: 3, deadline_ms: 250, request: write(mutation) }.encode(V1, &mut message);
-    envelope::encode_added(kind, 3, &body(message.into()), &mut frame);
-    let Ok(ReceivedRequest::Known(frame)) = ClientFrame::decode(V2, &frame) else { panic!() };
-    frame.request
-}
-
 fn writes() -> Vec<(&'static str, Request)> {
     let put = |context| Mutation::Put { value: "value".into(), context, ttl: None };
     let put_if = |condition, ttl| Mutation::PutIf { condition, value: "value".into(), ttl };
@@ -93,10 +81,6 @@ fn writes() -> Vec<(&'static str, Request)> {
         Request::Write(Write { sent: Some(WallTime(8)), ..write })
     };
     let item = Item { field: Some("field".into()), value: "value".into(), expires: Some(WallTime(9)) };
-    let as_increment = |mutation| extended(Kind::ADDING, mutation, |message| (message, -7));
-    let as_conditional = |mutation, ttl_ms: Option<u64>| {
-        extended(Kind::CONDITIONAL, mutation, |message| (message, Some(Condition::Absent), ttl_ms))
-    };
     vec![
         ("put", write(put(context()))),
         ("put-with-marks", write(put(marked_context()))),
@@ -134,10 +118,6 @@ fn writes() -> Vec<(&'static str, Request)> {
             write(Mutation::Replace(Replace { expected, ..overwrite.clone() }.repeatable())),
         ),
         ("replace-revision", write(Mutation::Replace(Replace { expected, reserve, ..overwrite }))),
-        ("invalid-increment-with-value", as_increment(put(None))),
-        ("invalid-increment-with-context", as_increment(delete(context()))),
-        ("invalid-put-if-with-context", as_conditional(put(context()), Some(60_000))),
-        ("invalid-delete-if-with-context", as_conditional(delete(context()), None)),
     ]
 }
 
@@ -160,18 +140,6 @@ fn ring_with_replicas() -> VersionedRing {
     edit::apply(&ring, Replicas::THREE, &edits, |_| None).unwrap().unwrap()
 }
 
-/// Release 0.3.0 would overlook `has_maps`, and adopt the version.
-#[test]
-fn ring_with_maps_has_its_own_kind() {
-    let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
-    let message = PeerMessage::Ring(RingMessage::Snapshot { ring: ring.enable_maps().unwrap() });
-    let frame = message.to_bytes(V2);
-    assert_eq!(frame[..2], [22, 0]);
-    assert!(
-        matches!(PeerMessage::decode(V2, &frame), Ok(ReceivedMessage::Known(decoded)) if decoded == message)
-    );
-}
-
 fn reverse_range() -> KeyRange {
     KeyRange { reverse: true, ..range() }
 }
@@ -184,7 +152,9 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
     let outbound = Fault { delay_ms: 20, ..Fault::default() };
     let inbound = Fault { cut: true, ..Fault::default() };
     let insert = Insert { entries: vec![(key(), "value".into())], operation: OPERATION, w: Level::One };
-    let with_deadline = vec![
+    let ring = RingRequest { edits: vec![RingEdit::Add { node: NODE }], ..RingRequest::QUESTION };
+    let source = ClientFaultSource { port: 7, exempt_client: "lab".into() };
+    let others = vec![
         ("topology", Request::Topology),
         ("status", Request::Status),
         ("set-fault", Request::Admin(AdminRequest::SetFault { peer: ADDRESS, outbound, inbound })),
@@ -198,10 +168,6 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ),
         ("poll-changes", Request::PollChanges(PollChanges { prefix: key(), cursor: Some(cursor()) })),
         ("insert", Request::Insert(insert)),
-    ];
-    let ring = RingRequest { edits: vec![RingEdit::Add { node: NODE }], ..RingRequest::QUESTION };
-    let source = ClientFaultSource { port: 7, exempt_client: "lab".into() };
-    let without_deadline = vec![
         ("programs", Request::Releases),
         ("settings", Request::Settings),
         ("activity", Request::Activity(Default::default())),
@@ -214,12 +180,8 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ),
         ("set-client-faults", Request::SetClientFaults(Some(source))),
     ];
-    let frames = |requests: Vec<_>, deadline_ms| {
-        requests.into_iter().map(move |(name, request)| (name, ClientFrame { id: 3, deadline_ms, request }))
-    };
-    frames([forwarded_requests(), with_deadline].concat(), 250)
-        .chain(frames(without_deadline, u32::MAX))
-        .collect()
+    let frame = |(name, request)| (name, ClientFrame { id: 3, deadline_ms: 250, request });
+    forwarded_requests().into_iter().chain(others).map(frame).collect()
 }
 
 fn revision() -> Revision {
@@ -299,6 +261,7 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
         replicas: Replicas::THREE,
         members: vec![MemberView { entry, health: Health::Suspect, reachable: true }],
         time: WallTime(5),
+        knows_time: true,
         version: 6,
     };
     let status = Status {
@@ -318,10 +281,9 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
     };
     let (fault, injected) = Default::default();
     let rule = FaultRule { peer: ADDRESS, direction: Direction::Outbound, fault, injected };
-    let release_info = NodeRelease { node: NODE, release_info: ReleaseInfo { version: "0.2.0".into() } };
     let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
     let page = ChangePage {
-        changes: vec![KeyChange::new(key(), read(Some(WallTime(8)), &[None]), None)],
+        changes: vec![KeyChange { key: key(), state: read(Some(WallTime(8)), &[None]), lineage: None }],
         undecided: vec!["a".into()],
         collected: vec!["b".into()],
         cursor: cursor(),
@@ -343,7 +305,7 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
         ("status", Answer::Status(status)),
         ("admin-done", Answer::Admin(AdminAnswer::Done)),
         ("faults", Answer::Admin(AdminAnswer::Faults(vec![rule]))),
-        ("programs", Answer::Releases(Releases { nodes: vec![release_info] })),
+        ("programs", Answer::Releases([(NODE, "1.2.3".into())].into())),
         (
             "ring",
             Answer::Ring(RingAnswer {
@@ -373,8 +335,11 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
     let (request, digest, epoch, progress) = (RequestId(0x11), SlotDigest(0x22), GcEpoch(0x33), PROGRESS);
     let (raised, committed, hash) = (GcEpoch(0x44), GcEpoch(0x55), RecordHash(0x66));
     let (record, slot) = (Record::default, Slot::new(258).unwrap());
-    let hello = Hello { node: NODE, name: name(), cluster: Some(CLUSTER), incarnation: Incarnation(1) };
+    let version = "1.2.3".into();
+    let hello =
+        Hello { node: NODE, version, name: name(), cluster: Some(CLUSTER), incarnation: Incarnation(1) };
     let gossip = Gossip::new(Some(CLUSTER), Body::PingRequest { target: NODE });
+    let gossip = Gossip { time: Some(WallTime(0xe3)), ..gossip };
     let gc = GcMessage::Agreed { slot, epoch, proposal: 1, equal: vec![true], writing: DOT.actor };
     let query = HistoryQuery::Snapshot { at: Lsn(1), keys: vec![key()] };
     let messages = [
@@ -388,7 +353,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
                 actor: DOT.actor,
                 key: key(),
                 record: record(),
-                attempt: None,
+                attempt: Some(KeyedAttempt { operation: OPERATION, coordinator: DOT.actor }),
             },
         ),
         ("stored", PeerMessage::Stored { request, entry: DOT.at, progress, time: None }),
@@ -439,6 +404,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
                 time: Some(WallTime(0xe3)),
             }),
         ),
+        ("slow-disk", PeerMessage::SlowDisk),
         ("contested", PeerMessage::Refused { request, reason: PeerRefusal::Contested }),
         ("insert", PeerMessage::Insert(InsertMessage::Probe { request, keys: vec![(digest, key())] })),
     ];
@@ -453,121 +419,81 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         .collect()
 }
 
-/// Compares the encodings of `messages` with a golden file, and checks that they decode again.
-fn check<T: Debug + PartialEq>(
-    file: &str,
-    messages: Vec<(impl AsRef<str>, T)>,
-    since: impl Fn(&T) -> ProtocolVersion,
-    encode: impl Fn(&T, ProtocolVersion, &mut Vec<u8>),
-    decode: impl Fn(ProtocolVersion, &[u8]) -> Option<T>,
-) {
-    let mut text = String::from("# One frame per line: name, protocol version, bytes.\n");
+/// Checks that each message decodes to itself, also with a field appended, and does not decode when truncated.
+fn check<T: Debug + PartialEq + Serialize + DeserializeOwned>(messages: Vec<(impl AsRef<str>, T)>) {
     for (name, message) in &messages {
-        for version in [V1, V2].into_iter().filter(|version| *version >= since(message)) {
-            let (name, mut bytes, mut again) = (name.as_ref(), Vec::new(), Vec::new());
-            encode(message, version, &mut bytes);
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            writeln!(text, "{name} {version:?} {hex}").unwrap();
-            let decoded = decode(version, &bytes).unwrap_or_else(|| panic!("{name} does not decode"));
-            // Version 1 drops optional fields, such as expiry times.
-            assert!(version == V1 || decoded == *message, "{name} decodes as {decoded:?}");
-            encode(&decoded, version, &mut again);
-            assert_eq!(again, bytes, "{name}");
-            // These two requests have no fields, so their body is ignored.
-            let is_empty = matches!(name, "programs" | "settings") && file == "requests.hex";
-            let is_rejected = |end| decode(version, &bytes[..end]).is_none();
-            assert!(is_empty || (0..bytes.len()).all(is_rejected), "{name} decodes when truncated");
-        }
-    }
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(file);
-    if std::env::var_os("STARLING_BLESS").is_some_and(|value| value == "1") {
-        std::fs::write(&path, &text).unwrap();
-    }
-    let pinned = std::fs::read_to_string(&path).unwrap();
-    text.lines().zip(pinned.lines()).for_each(|(line, pinned)| assert_eq!(line, pinned));
-    assert_eq!(text.lines().count(), pinned.lines().count());
-}
-
-#[test]
-fn requests_match_their_golden_file() {
-    let decode = |version, bytes: &[u8]| match ClientFrame::decode(version, bytes) {
-        Ok(ReceivedRequest::Known(frame)) => Some(frame),
-        _ => None,
-    };
-    check("requests.hex", requests(), |frame| frame.request.since(), ClientFrame::encode, decode);
-}
-
-#[test]
-fn responses_match_their_golden_file() {
-    let since = |frame: &AnswerFrame| match frame.answer {
-        Answer::Written(_)
-        | Answer::Read(_)
-        | Answer::Explained(_)
-        | Answer::Topology(_)
-        | Answer::Status(_)
-        | Answer::Admin(_)
-        | Answer::Refused(_) => V1,
-        _ => V2,
-    };
-    let decode = |version, bytes: &[u8]| AnswerFrame::decode(version, bytes).ok()?;
-    check("responses.hex", answers(), since, AnswerFrame::encode, decode);
-}
-
-#[test]
-fn peer_messages_match_their_golden_file() {
-    let decode = |version, bytes: &[u8]| match PeerMessage::decode(version, bytes) {
-        Ok(ReceivedMessage::Known(message)) => Some(message),
-        _ => None,
-    };
-    check("peer-messages.hex", peer_messages(), PeerMessage::since, PeerMessage::encode, decode);
-}
-
-/// Released nodes send these texts, and released clients match them.
-#[test]
-fn matched_parts_of_error_messages_are_frozen() {
-    assert_eq!(Refusal::KEY_IS_A_MAP, "the key is a map");
-    assert_eq!(Refusal::KEY_IS_A_REGISTER, "the key is a CAS register");
-    assert_eq!(Problem::TRY_A_LOWER_LEVEL, ", or at a lower consistency level");
-    assert_eq!(Problem::HEALS_THROUGH, "heals, through");
-    assert!(Problem::new(Code::BadRequest, Refusal::IsAMap.to_string()).is_key_a_map());
-    assert!(Problem::new(Code::BadRequest, Refusal::Register.to_string()).is_key_a_register());
-}
-
-#[test]
-fn only_contradictory_writes_are_invalid() {
-    for (name, request) in writes() {
-        assert_eq!(matches!(request, Request::InvalidWrite(_)), name.starts_with("invalid"), "{name}");
-    }
-    // Release 0.2.0 sends a delete's TTL, which has no effect.
-    let delete = Mutation::Delete { context: None };
-    assert_eq!(extended(Kind::EXPIRING, delete.clone(), |message| (message, 60_000)), write(delete));
-}
-
-#[test]
-fn notes_survive_in_version_2_and_are_dropped_in_version_1() {
-    let (request, time) = (RequestId(1), Some(WallTime(0xe3)));
-    let stored = |time| PeerMessage::Stored { request, entry: DOT.at, progress: PROGRESS, time };
-    let fetch = |attempt, known: Option<RecordHash>| PeerMessage::Fetch {
-        request,
-        digest: SlotDigest(2),
-        key: key(),
-        known,
-        wants_time: known.is_some(),
-        attempt,
-    };
-    let attempt = Some(super::peer::KeyedAttempt { operation: OPERATION, coordinator: DOT.actor });
-    let gossip = Gossip::new(Some(CLUSTER), Body::Digest { hash: 3 });
-    for (noted, plain) in [
-        (stored(time), stored(None)),
-        (fetch(attempt, Some(RecordHash(4))), fetch(None, None)),
-        (
-            PeerMessage::Gossip(Gossip { supports_format_12: true, time, ..gossip.clone() }),
-            PeerMessage::Gossip(gossip),
-        ),
-    ] {
-        assert_eq!(noted.to_bytes(V1), plain.to_bytes(V1));
-        assert!(
-            matches!(PeerMessage::decode(V2, &noted.to_bytes(V2)), Ok(ReceivedMessage::Known(decoded)) if decoded == noted)
+        let (name, bytes) = (name.as_ref(), codec::encode(message));
+        assert_eq!(codec::decode_message(&bytes).as_ref(), Ok(message), "{name}");
+        assert_eq!(
+            codec::decode_message(&codec::encode(&(message, "later"))).as_ref(),
+            Ok(message),
+            "{name}"
         );
+        let is_rejected = |end| codec::decode_message::<T>(&bytes[..end]).is_err();
+        assert!((0..bytes.len()).all(is_rejected), "{name} decodes when truncated");
     }
+}
+
+#[test]
+fn every_message_survives_its_encoding() {
+    check(requests());
+    check(answers());
+    check(peer_messages());
+}
+
+#[test]
+fn corrupt_messages_never_panic() {
+    fn mutate<T: Serialize + DeserializeOwned>(messages: Vec<(impl AsRef<str>, T)>, rng: &mut Rng) -> usize {
+        let frames = messages.iter().flat_map(|(_, message)| vec![codec::encode(message); 50]);
+        let is_rejected = |mut frame: Vec<u8>| {
+            let at = rng.index(frame.len());
+            frame[at] = [0xff, rng.bits() as u8][rng.index(2)];
+            codec::decode_message::<T>(&frame).is_err()
+        };
+        frames.map(is_rejected).filter(|is_rejected| *is_rejected).count()
+    }
+    let rng = &mut Rng::from_number(1);
+    assert!(mutate(requests(), rng) > 0 && mutate(answers(), rng) > 0 && mutate(peer_messages(), rng) > 0);
+}
+
+#[test]
+fn named_bodies_can_gain_fields() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct LaterReadLocal {
+        #[serde(default)]
+        limit: u32,
+        key: Bytes,
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct LaterRequest(u32, #[serde(with = "named")] LaterReadLocal);
+
+    let request = Request::ReadLocal(ReadLocal { key: key() });
+    let LaterRequest(variant, body) = codec::decode_message(&codec::encode(&request)).unwrap();
+    assert_eq!(body, LaterReadLocal { limit: 0, key: key() });
+    let later = codec::encode(&LaterRequest(variant, LaterReadLocal { limit: 7, ..body }));
+    assert_eq!(codec::decode_message(&later), Ok(request));
+}
+
+#[test]
+fn large_values_share_their_frame() {
+    let value = Some(Bytes::from(vec![7; 100_000]));
+    for mutation in [
+        Mutation::plain(value.clone(), None),
+        Mutation::plain(value.clone(), None).at_most_once(),
+        Mutation::conditional(value.clone(), Condition::Absent),
+        Mutation::Replace(Replace::overwrite(value.clone(), None)),
+        MapEdit::field(key(), value.clone()).into(),
+    ] {
+        let frame = Bytes::from(codec::encode(&mutation));
+        let decoded: Mutation = codec::sharing(&frame, codec::decode_message).unwrap();
+        assert!(frame.as_ptr_range().contains(&decoded.value().unwrap().as_ptr()));
+    }
+}
+
+#[test]
+fn ttl_of_a_delete_has_no_effect() {
+    let Request::Write(delete) = write(Mutation::Once { value: None, context: None, ttl: TTL }) else {
+        panic!()
+    };
+    assert_eq!(delete.expires(), None);
 }
