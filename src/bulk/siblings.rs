@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use starling_client::{Client, Code, Problem, Put, Reading};
+use starling_client::{Client, Code, Problem, Put, Reading, Reason};
 use starling_core::causality::Item;
 use starling_core::config::Limits;
 
@@ -59,7 +59,7 @@ pub(crate) async fn write(put: Put) -> Result<(), Problem> {
     let message = match put.decide().await {
         Ok(decided) if decided.is_done() => return Ok(()),
         Ok(_) => "the key uses conditional writes, and another client is writing it; try again",
-        Err(error) if error.problem().is_key_a_register() => {
+        Err(error) if error.problem().is(&Reason::KeyIsARegister) => {
             "the key uses conditional writes, so it cannot hold a map or concurrent values; delete it, and try \
              again after about a minute"
         }

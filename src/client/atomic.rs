@@ -141,7 +141,7 @@ impl AtomicKey {
         let get = self.client.get(&self.key).atomic();
         let reading = get.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
         if reading.is_map() {
-            return Err(ReadError::Refused(Problem::new(Code::BadRequest, Refusal::IsAMap.to_string())));
+            return Err(ReadError::Refused(Problem::from(Refusal::IsAMap)));
         }
         let expires = reading.expiries().last().flatten();
         Ok(AtomicEntry::new(reading.values().last().cloned(), expires, self.client.node_time()))

@@ -91,6 +91,8 @@ pub use starling_core::causality::{
     Sibling, VersionVector,
 };
 pub use starling_core::time::{Timestamp, WallTime};
+#[doc(hidden)]
+pub use starling_core::wire::client::Reason;
 pub use starling_core::wire::client::{Code, Level, Outcome, Problem, Written};
 
 // Nodes, the ring and its state.

@@ -33,6 +33,7 @@ pub mod insert;
 pub mod keys;
 pub mod local_record;
 pub mod peer;
+mod problem;
 pub mod ring;
 pub mod ring_request;
 pub mod run_history;

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
-use starling_client::{Code, Problem, ReadError, WriteError};
+use starling_client::{Code, Problem, ReadError, Reason, WriteError};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
@@ -76,7 +76,7 @@ impl Error {
             | Code::Connection => NOT_APPLIED,
             Code::Forbidden => "NOPERM",
             Code::ValueTooLarge => return Error::VALUE_TOO_LARGE,
-            _ if problem.is_key_a_map() => return Error::IS_A_MAP,
+            _ if problem.is(&Reason::KeyIsAMap) => return Error::IS_A_MAP,
             _ => "ERR",
         };
         Error::new(code, message)

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use async_io::{Async, Timer};
 use starling_core::codec;
-use starling_core::codec;
 use starling_core::wire::client::{AnswerFrame, ClientFault, ClientFaultSource};
 use starling_transport::identity::Identity;
 use starling_transport::link::LinkSender;

@@ -220,7 +220,7 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
                 Ok(reading)
                     if operation.action == Action::MapGet && !reading.is_map() && !reading.is_absent() =>
                 {
-                    Answer::failed(operation, Problem::new(Code::BadRequest, Refusal::NotAMap.to_string()))
+                    Answer::failed(operation, Problem::from(Refusal::NotAMap))
                 }
                 Ok(reading) => Answer::Read(reading.into()),
                 Err(ReadError::Unavailable(problem) | ReadError::Refused(problem)) => {

@@ -13,7 +13,9 @@ use futures_lite::future;
 use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
 use starling_core::id::NodeId;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Request, Write, Written};
+use starling_core::wire::client::{
+    Answer, Code, Level, Mutation, Outcome, Problem, Reason, Request, Write, Written,
+};
 use starling_core::wire::frame::LARGE_BYTES;
 
 use super::conditional_put::Decided;
@@ -330,7 +332,7 @@ impl Put {
             let Failure { outcome, problem, time_refused_by, too_old_for, .. } = &failed.failure;
             if let Mutation::Increment { by } = self.mutation
                 && *outcome == OperationOutcome::NotApplied
-                && problem.is_key_a_register()
+                && problem.is(&Reason::KeyIsARegister)
             {
                 return Box::pin(self.increment_atomically(by, until)).await;
             }

@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use super::activity::{Activity, ActivityRequest};
 pub use super::changes::{ChangePage, PollChanges};
@@ -23,10 +22,11 @@ pub use super::gc::{GcCause, GcWait, Obstacle};
 pub use super::insert::{Insert, Inserted};
 pub use super::keys::{ListKeys, ListedKeys};
 pub use super::local_record::{LocalRecord, ReadLocal};
+pub use super::problem::{Code, Problem, Reason};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
 pub use super::write::{MapEdit, Mutation, Replace, Write};
-use crate::causality::{ContextToken, Dot, FieldTag, Item, Refusal, Revision, Sibling};
+use crate::causality::{ContextToken, Dot, FieldTag, Item, Revision, Sibling};
 use crate::codec::named;
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::ring::entry::{Entry, Name};
@@ -437,123 +437,6 @@ impl Status {
                 Some((_, last)) if *last + 1 == slot => *last = slot,
                 _ => self.dirty.push((slot, slot)),
             }
-        }
-    }
-}
-
-/// An error reported by a node or the client library: a machine-readable code and a message.
-#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-#[error("{message}")]
-pub struct Problem {
-    /// The kind of error. Match on this rather than on the message.
-    pub code: Code,
-    /// A human-readable description of what happened and what to do about it.
-    pub message: String,
-}
-
-impl Problem {
-    /// Creates a problem from a code and a message.
-    pub fn new(code: Code, message: impl Into<String>) -> Problem {
-        Problem { code, message: message.into() }
-    }
-
-    /// Whether the request was refused because its key is a map. The encoding of [`Code`] is frozen, so only the
-    /// start of the message can say so.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_key_a_map(&self) -> bool {
-        self.code == Code::BadRequest && self.message.starts_with(Refusal::KEY_IS_A_MAP)
-    }
-
-    /// Whether a plain write was refused because its key is a register.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_key_a_register(&self) -> bool {
-        self.code == Code::BadRequest && self.message.starts_with(Refusal::KEY_IS_A_REGISTER)
-    }
-
-    /// The advice that ends a message about unreachable replicas, if some are reachable. Frozen: clients match it.
-    #[doc(hidden)]
-    pub const TRY_A_LOWER_LEVEL: &str = ", or at a lower consistency level";
-
-    /// Joins the two alternatives that precede [that advice](Problem::TRY_A_LOWER_LEVEL). Frozen too.
-    #[doc(hidden)]
-    pub const HEALS_THROUGH: &str = "heals, through";
-
-    /// Withdraws [that advice](Problem::TRY_A_LOWER_LEVEL), because `what` needs a majority at any level.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn needing_majority(self, what: &str) -> Problem {
-        let Some(message) = self.message.strip_suffix(Problem::TRY_A_LOWER_LEVEL) else { return self };
-        let message = message.replace(Problem::HEALS_THROUGH, "heals or through");
-        Problem::new(self.code, format!("{message}: {what} needs a majority at any consistency level"))
-    }
-}
-
-/// An error code. The names are stable, and appear in snake case in `--json` output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Code {
-    /// Too few replicas are reachable.
-    Unavailable,
-    /// The deadline passed.
-    Timeout,
-    /// The node is overloaded. Retry after a short delay.
-    Overloaded,
-    /// The node is not ready to serve requests, for example because it is starting or stopping.
-    NotReady,
-    /// The coordinator and a replica disagree about the ring.
-    RingChanged,
-    /// The key is empty or too long.
-    BadKey,
-    /// The value is too large.
-    ValueTooLarge,
-    /// The write would make the key's record too large.
-    RecordTooLarge,
-    /// The key has too many concurrent values.
-    TooManySiblings,
-    /// The causal context has too many entries.
-    ContextTooLong,
-    /// The causal context belongs to a different key.
-    ContextOfAnotherKey,
-    /// The causal context is corrupt or forged.
-    ContextDamaged,
-    /// The operation is too old for the node to tell whether an earlier attempt was applied.
-    OperationExpired,
-    /// The disk is nearly full.
-    DiskFull,
-    /// The stored record is corrupt.
-    RecordLost,
-    /// The client's certificate does not permit the request.
-    Forbidden,
-    /// The request is invalid or unsupported.
-    BadRequest,
-    /// The connection failed.
-    Connection,
-}
-
-impl Code {
-    /// The code's stable name, such as `not_ready`.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Code::Unavailable => "unavailable",
-            Code::Timeout => "timeout",
-            Code::Overloaded => "overloaded",
-            Code::NotReady => "not_ready",
-            Code::RingChanged => "ring_changed",
-            Code::BadKey => "bad_key",
-            Code::ValueTooLarge => "value_too_large",
-            Code::RecordTooLarge => "record_too_large",
-            Code::TooManySiblings => "too_many_siblings",
-            Code::ContextTooLong => "context_too_long",
-            Code::ContextOfAnotherKey => "context_of_another_key",
-            Code::ContextDamaged => "context_damaged",
-            Code::OperationExpired => "operation_expired",
-            Code::DiskFull => "disk_full",
-            Code::RecordLost => "record_lost",
-            Code::Forbidden => "forbidden",
-            Code::BadRequest => "bad_request",
-            Code::Connection => "connection",
         }
     }
 }

@@ -6,11 +6,11 @@ use futures_lite::future::block_on;
 use starling_client::AskError;
 use starling_core::id::NodeId;
 use starling_core::ring::Zone;
-use starling_core::ring::edit::{BadEdit, RingEdit};
+use starling_core::ring::edit::RingEdit;
 use starling_core::ring::entry::Name;
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, VersionedRing};
-use starling_core::wire::client::{Code, RingAnswer, RingRequest, Status};
+use starling_core::wire::client::{Code, Reason, RingAnswer, RingRequest, Status};
 
 use super::super::process::{NodeProcess, State};
 use super::super::record::{LabError, NodeRecord};
@@ -205,7 +205,7 @@ impl Lab {
                         newest.as_ref().is_none_or(|newest| newest.ring.version() < answer.ring.version());
                     newest = if is_newer { Some(answer) } else { newest };
                 }
-                Err(error) if is_refusal(&error, request) => return Err(error.to_string()),
+                Err(error) if is_refusal(&error) => return Err(error.to_string()),
                 Err(error) => failed = error.to_string(),
             }
         }
@@ -289,13 +289,7 @@ impl Lab {
 
 /// Whether the error is permanent, so that retrying is pointless. A member that has not heard of a new node yet
 /// will learn of it by gossip.
-fn is_refusal(error: &AskError, request: &RingRequest) -> bool {
+fn is_refusal(error: &AskError) -> bool {
     let AskError::Refused(problem) = error else { return false };
-    let is_about_a_new_node = request.edits.iter().any(|edit| match edit {
-        RingEdit::Add { node } | RingEdit::Replace { new: node, .. } => {
-            problem.message == BadEdit::CannotJoin(*node).to_string()
-        }
-        _ => false,
-    });
-    matches!(problem.code, Code::BadRequest | Code::Forbidden) && !is_about_a_new_node
+    matches!(problem.code, Code::BadRequest | Code::Forbidden) && !problem.is(&Reason::CannotJoin)
 }

@@ -227,7 +227,7 @@ impl Node {
         };
         match self.with_ring(now, out, |ring, env, effects| ring.on_request(current, request, env, effects)) {
             Ok(answer) => Answer::Ring(answer),
-            Err(message) => Answer::Refused(Problem::new(Code::BadRequest, message)),
+            Err(problem) => Answer::Refused(problem),
         }
     }
 

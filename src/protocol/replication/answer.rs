@@ -72,29 +72,13 @@ pub(super) fn without_copies(outcome: Outcome, problem: Option<Problem>) -> Writ
 
 /// Converts the local disk's refusal into a client error.
 pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
-    let code = match refusal {
-        Refusal::TooManySiblings(_) | Refusal::TooManyFieldValues(_) => Code::TooManySiblings,
-        Refusal::RecordTooLarge(_) | Refusal::TooManyFields(_) | Refusal::MapTooLarge(_) => {
-            Code::RecordTooLarge
-        }
-        Refusal::ContextTooLong(_) => Code::ContextTooLong,
-        Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => {
-            let message = format!("{} is refusing writes: {refusal}", node.peers.name(node.id));
-            return Problem::new(Code::DiskFull, message);
-        }
-        Refusal::Overloaded => Code::Overloaded,
-        Refusal::Amnesia | Refusal::Behind | Refusal::Collected | Refusal::TooEarly => Code::NotReady,
-        Refusal::Lost => Code::RecordLost,
-        Refusal::Forgotten | Refusal::TooManyPins => Code::OperationExpired,
-        Refusal::Register
-        | Refusal::IsAMap
-        | Refusal::NotAMap
-        | Refusal::NotANumber
-        | Refusal::ExpiringNumber
-        | Refusal::CounterOverflow
-        | Refusal::UnseenCounter => Code::BadRequest,
-    };
-    Problem::new(code, refusal.to_string())
+    match Problem::from(refusal) {
+        Problem { code: Code::DiskFull, .. } => Problem::new(
+            Code::DiskFull,
+            format!("{} is refusing writes: {refusal}", node.peers.name(node.id)),
+        ),
+        problem => problem,
+    }
 }
 
 /// The number of values after the write `dot`, and the context for the client's next write.

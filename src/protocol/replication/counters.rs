@@ -90,11 +90,7 @@ impl Increment {
         let theirs = RecordAtEpoch { record, epoch: reply.raised };
         replicate.yield_to(&theirs, attempt, env);
         if is_register {
-            return replicate.give_up(
-                Problem::new(Code::BadRequest, Refusal::Register.to_string()),
-                attempt,
-                env,
-            );
+            return replicate.give_up(Problem::from(Refusal::Register), attempt, env);
         }
         // An earlier attempt may have been acknowledged before the deletion.
         if self.is_repetition {

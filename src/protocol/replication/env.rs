@@ -153,14 +153,10 @@ impl ReplicationEnv<'_> {
                            recovering or out of disk space; try again, and check `starling status`";
             return Problem::new(Code::Unavailable, message);
         }
-        let has_replica = quorum.members().any(|replica| self.node.can_reach(replica));
-        let message = format!(
-            "{}; try again when the network {} a node on the other side of the partition{}",
-            self.describe_reachable(quorum),
-            if has_replica { Problem::HEALS_THROUGH } else { "heals or through" },
-            if has_replica { Problem::TRY_A_LOWER_LEVEL } else { "" },
-        );
-        Problem::new(Code::Unavailable, message)
+        match quorum.members().any(|replica| self.node.can_reach(replica)) {
+            true => Problem::level_too_high(self.describe_reachable(quorum)),
+            false => Problem::partitioned(&self.describe_reachable(quorum)),
+        }
     }
 
     /// Lists the reachable and unreachable replicas, for an error message. During a ring change, describes the

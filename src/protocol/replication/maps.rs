@@ -101,10 +101,8 @@ impl MapPut {
             }
             Err(Refusal::Behind | Refusal::Collected) => (HasRead::Quorum, read_level(write, env)),
             Err(Refusal::Register) => {
-                let message = format!(
-                    "{}, so it accepts no map edits until about a minute after it is deleted; use another key",
-                    Refusal::KEY_IS_A_REGISTER
-                );
+                let message = "the key is a CAS register, so it accepts no map edits until about a minute after it is \
+                               deleted; use another key";
                 return Err(not_applied(Problem::new(Code::BadRequest, message)));
             }
             Err(refusal) => return Err(apply::refused(refusal, write, &env.node)),

@@ -9,7 +9,7 @@ use starling_core::ring::version::{BadRingChange, RingVersion, VersionedRing};
 use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::Health;
+use starling_core::wire::client::{Code, Health, Problem, Reason};
 use starling_core::wire::ring::{GenerationDigest, RingMessage, RingWait};
 use starling_core::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
 use xxhash_rust::xxh3::xxh3_64;
@@ -275,7 +275,7 @@ impl RingManager {
         request: RingRequest,
         env: &RingEnv<'_>,
         out: &mut Vec<Effect>,
-    ) -> Result<RingAnswer, String> {
+    ) -> Result<RingAnswer, Problem> {
         let leader = ChangeLeader::of(&ring, self.own, |node| env.membership.is_gone(node));
         if leader == Some(self.own) && !request.is_question() {
             let is_cancel = request.cancel == Some(ring.version());
@@ -296,9 +296,10 @@ impl RingManager {
         ring: &VersionedRing,
         request: RingRequest,
         membership: &Membership,
-    ) -> Result<(), String> {
+    ) -> Result<(), Problem> {
+        let refusal = |message| Problem::new(Code::BadRequest, message);
         if request.edits.len() > EDITS_MAX {
-            return Err(format!("a request can contain at most {EDITS_MAX} ring changes"));
+            return Err(refusal(format!("a request can contain at most {EDITS_MAX} ring changes")));
         }
         let mut given_up = request.edits.iter().filter_map(RingEdit::given_up);
         if let Some(node) = given_up.find(|node| membership.is_reachable(*node)) {
@@ -306,7 +307,7 @@ impl RingManager {
             let message = format!(
                 "{name} is running, so it cannot be removed as lost; use `starling members leave {name}`"
             );
-            return Err(message);
+            return Err(refusal(message));
         }
         let initial = membership.cluster().map(|cluster| cluster.replicas).unwrap_or_default();
         match edit::apply(ring, initial, &request.edits, |node| newcomer(membership, ring, node)) {
@@ -316,7 +317,10 @@ impl RingManager {
                 self.leader.on_edits(now, request.edits);
             }
             Ok(_) | Err(BadEdit::Change(BadRingChange::UnderWay)) => {}
-            Err(error) => return Err(error.to_string()),
+            Err(error @ BadEdit::CannotJoin(_)) => {
+                return Err(refusal(error.to_string()).because(Reason::CannotJoin));
+            }
+            Err(error) => return Err(refusal(error.to_string())),
         }
         Ok(())
     }

@@ -9,9 +9,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_core::causality::Refusal;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Level, Mutation, Problem, Write, Written};
+use starling_core::wire::client::{Level, Mutation, Problem, Reason, Write, Written};
 
 use super::{FailedWrite, Put, ReportedCopies, replicas};
 use crate::operation::outcome::OperationOutcome;
@@ -56,7 +55,7 @@ impl Put {
             };
             let Failure { outcome, problem, unknown_because, .. } = &mut failed.failure;
             // A counter refuses the delete if a node has begun counting since the read, and each begins only once.
-            must_read = problem.message.starts_with(Refusal::KEY_IS_A_COUNTER);
+            must_read = problem.is(&Reason::KeyIsACounter);
             let is_register = failed.found.is_some();
             if *outcome != OperationOutcome::NotApplied || context.is_none() || !(must_read || is_register) {
                 for problem in unknown_because.iter_mut().chain([problem]) {

@@ -1,10 +1,9 @@
 //! The reasons for refusing a write.
 
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// Why the local replica refused a write. Nothing was changed or logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
     /// The key has too many concurrent values.
     #[error(
@@ -55,7 +54,6 @@ pub enum Refusal {
     /// The record was read before a GC round that this replica has since completed. It may contain a value
     /// whose tombstone has been garbage-collected, so it must be read again.
     #[error("the record was read before the last round of tombstone GC; read it again")]
-    #[serde(rename = "Reaped")]
     Collected,
     /// An increment of a value that is not an integer.
     #[error("cannot increment the key: its value is not an integer")]
@@ -70,16 +68,12 @@ pub enum Refusal {
     #[error("the counter would overflow: its range is -2^63 to 2^63 - 1")]
     CounterOverflow,
     /// A put or delete of a counter, with a context that does not cover all of its partial sums.
-    #[error(
-        "{}: increment it, or read it and write with the context from that read",
-        Refusal::KEY_IS_A_COUNTER
-    )]
+    #[error("the key is a counter: increment it, or read it and write with the context from that read")]
     UnseenCounter,
     /// A plain write to a register.
     #[error(
-        "{}, so it accepts neither blind puts nor plain increments: use if-absent, if-value, if-version or an \
-         atomic increment, or pass the context from a read",
-        Refusal::KEY_IS_A_REGISTER
+        "the key is a CAS register, so it accepts neither blind puts nor plain increments: use if-absent, if-value, \
+         if-version or an atomic increment, or pass the context from a read"
     )]
     Register,
     /// The write must not be applied twice, and the record may have dropped the mark of an earlier attempt.
@@ -89,7 +83,7 @@ pub enum Refusal {
     )]
     Forgotten,
     /// A write that would flatten a map.
-    #[error("{}: edit its fields, or delete the key first", Refusal::KEY_IS_A_MAP)]
+    #[error("the key is a map: edit its fields, or delete the key first")]
     IsAMap,
     /// An edit of a key that has only plain values or a counter.
     #[error("the key has a value that is not a map: use another key, or delete this one first")]
@@ -115,13 +109,4 @@ pub enum Refusal {
          clock, or try again in a moment"
     )]
     TooEarly,
-}
-
-impl Refusal {
-    /// Frozen: released clients repeat an increment as an atomic one if the message starts with this text.
-    pub const KEY_IS_A_REGISTER: &str = "the key is a CAS register";
-    /// Frozen: clients read the context of a delete again if the message starts with this text.
-    pub const KEY_IS_A_COUNTER: &str = "the key is a counter";
-    /// Frozen: released Redis gateways report a key of the wrong type if the message starts with this text.
-    pub const KEY_IS_A_MAP: &str = "the key is a map";
 }

@@ -376,9 +376,7 @@ impl ConditionalPut {
                 self.refuse(Outcome::Committed, record, env)
             }
             Step::Chosen(record, Some(Decision::Refused)) => self.refuse(Outcome::NotApplied, record, env),
-            Step::Chosen(_, Some(Decision::TooEarly)) => {
-                self.give_up(Problem::new(Code::NotReady, Refusal::TooEarly.to_string()), env)
-            }
+            Step::Chosen(_, Some(Decision::TooEarly)) => self.give_up(Problem::from(Refusal::TooEarly), env),
             Step::Chosen(_, Some(Decision::Forgotten)) if !self.change.is_retry && !self.may_be_done() => {
                 let message = "retries cannot be deduplicated, because the key has changed too many times \
                                since the operation started; start a new operation";
@@ -386,7 +384,7 @@ impl ConditionalPut {
                 self.finish(uncommitted(Outcome::NotApplied, problem), env)
             }
             Step::Chosen(_, Some(Decision::Forgotten) | None) => {
-                let problem = Problem::new(Code::OperationExpired, Refusal::Forgotten.to_string());
+                let problem = Problem::from(Refusal::Forgotten);
                 self.finish(uncommitted(Outcome::Unknown, problem), env)
             }
         }
@@ -397,7 +395,7 @@ impl ConditionalPut {
         let found = self.shown(&record, env);
         // With the state, an atomic update would go on to replace all fields with one value.
         if !found.fields.is_empty() {
-            let problem = Problem::new(Code::BadRequest, Refusal::IsAMap.to_string());
+            let problem = Problem::from(Refusal::IsAMap);
             return self.finish(uncommitted(Outcome::NotApplied, problem), env);
         }
         // No attempt of a fetch can be applied, so its refusal is always final.
@@ -408,9 +406,7 @@ impl ConditionalPut {
                 let message = "another client has changed the key since it was read; read it again";
                 Problem::new(Code::OperationExpired, message)
             }
-            _ if !self.write.mutation.is_conditional() => {
-                Problem::new(Code::BadRequest, Refusal::Register.to_string())
-            }
+            _ if !self.write.mutation.is_conditional() => Problem::from(Refusal::Register),
             Guard::Condition(_) | Guard::Nothing | Guard::Atomic(_) => {
                 Problem::new(Code::BadRequest, "the condition does not hold")
             }
