@@ -54,7 +54,7 @@ pub(crate) struct Estimator {
 pub(crate) enum Trust {
     /// The node says that it has only its own wall clock.
     OwnClock,
-    /// The node reports a known time. Nodes before 0.4.0 always do, even if they have only their own clock.
+    /// The node reports a known time. It can still be wrong, for example just after a pause of its virtual machine.
     Claimed,
     /// The node is known to have node time.
     Authority,

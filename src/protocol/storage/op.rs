@@ -67,8 +67,8 @@ pub enum MetaKey {
     ForgottenVotes,
     /// Slots that the node gained in a ring change and has not synchronised yet.
     GainedSlots,
-    /// Set if the node joined after bootstrap and asks to own slots. A node that joined under an earlier
-    /// release does not have this key, and waits for an operator's command before it takes on slots.
+    /// Set if the node joined after bootstrap and asks to own slots. A directory of format 1 never has
+    /// this key, so its node waits for an operator's command before it takes on slots.
     Newcomer,
 }
 
