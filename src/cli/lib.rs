@@ -34,6 +34,7 @@ mod file_watch;
 mod log;
 mod open_files;
 mod output;
+mod private;
 mod prompt;
 mod requests;
 mod usage;

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -222,6 +223,8 @@ impl NodeProcess {
             |error: std::io::Error| LabError::Process(format!("cannot start {}: {error}", self.name));
         let data = self.directory.join("data");
         fs::create_dir_all(&data).map_err(failed)?;
+        // A lab of an earlier release left the node's backup readable. Some file systems have no modes.
+        let _ = fs::set_permissions(&self.directory, fs::Permissions::from_mode(0o700));
         let log = File::options().create(true).append(true).open(self.log()).map_err(failed)?;
         let (variable, config_dir) = record.environment();
         let mut command = program::command().map_err(failed)?;

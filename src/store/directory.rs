@@ -14,10 +14,11 @@
 
 pub(crate) mod files;
 pub(crate) mod os;
+pub(crate) mod private;
 pub(crate) mod space;
 pub(crate) mod stores;
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -262,18 +263,21 @@ impl Directory {
     }
 }
 
-/// Locks a data directory until the file is closed, and creates the directory if it does not exist.
+/// Locks a data directory until the file is closed, and creates the directory if it does not exist. From then
+/// on, only its owner can read it.
 pub fn lock_directory(path: &Path) -> Result<File, OpenError> {
     if path.exists() && !path.is_dir() {
         return Err(OpenError::NotADirectory(path.to_owned()));
     }
-    fs::create_dir_all(path).map_err(|source| OpenError::io("create", path, source))?;
+    private::create_dir(path).map_err(|source| OpenError::io("create", path, source))?;
     if !path.join("format").exists() {
         check_no_foreign_files(path)?;
     }
+    if let Err(error) = make_private(path) {
+        tracing::warn!(path = %path.display(), %error, "cannot make the data directory private to its owner");
+    }
     let lock_path = path.join("lock");
-    let mut options = OpenOptions::new();
-    let lock = options.create(true).truncate(false).write(true).open(&lock_path);
+    let lock = private::file().create(true).open(&lock_path);
     let lock = lock.map_err(|source| OpenError::io("open", &lock_path, source))?;
     let started = Instant::now();
     loop {
@@ -288,6 +292,18 @@ pub fn lock_directory(path: &Path) -> Result<File, OpenError> {
             Err(TryLockError::Error(source)) => return Err(OpenError::io("lock", &lock_path, source)),
         }
     }
+}
+
+/// Tightens the node's files as well as the directory, which may be a mount point that belongs to another user.
+fn make_private(folder: &Path) -> io::Result<()> {
+    private::tighten(folder)?;
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if is_node_file(&name) || name.starts_with(LOST_FOLDER_PREFIX) {
+            private::tighten(&folder.join(name))?;
+        }
+    }
+    Ok(())
 }
 
 fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
@@ -394,7 +410,28 @@ fn write_format(folder: &Path, format: u32, LogId(log): LogId) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+
+    #[test]
+    fn opening_tightens_the_nodes_files_but_not_a_shared_or_foreign_directory() {
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
+        let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        for (before, after) in [(0o755, 0o700), (0o1777, 0o1777)] {
+            let folder = tempfile::tempdir().unwrap();
+            let (data, log) = (folder.path(), folder.path().join("log"));
+            fs::create_dir(&log).unwrap();
+            set(&log, 0o755);
+            set(data, before);
+            fs::write(data.join("thesis"), "").unwrap();
+            assert!(lock_directory(data).is_err());
+            assert_eq!((mode(data), mode(&log)), (before, 0o755));
+            fs::remove_file(data.join("thesis")).unwrap();
+            lock_directory(data).unwrap();
+            assert_eq!((mode(data), mode(&log)), (after, 0o700));
+        }
+    }
 
     #[test]
     fn directory_is_locked_by_one_process_and_keeps_its_log_id() {

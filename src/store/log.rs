@@ -19,7 +19,7 @@
 
 pub(crate) mod segment_file;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
@@ -30,6 +30,7 @@ use starling_protocol::storage::replay::Replay;
 use self::segment_file::{FILL_BYTES, SegmentFile};
 use super::OpenError;
 use super::directory::files::{rewrite_file, sync_folder};
+use super::directory::private;
 
 /// How far ahead of the log's end the idle writer keeps the segment zero-filled.
 const FILL_AHEAD_BYTES: u64 = 4 << 20;
@@ -153,7 +154,7 @@ impl FoundLog {
     ///
     /// A segment whose entries are not known to be synced is rewritten, since its last sync may have failed.
     pub(super) fn resume(mut self, segment_bytes: u64) -> io::Result<SegmentedLog> {
-        fs::create_dir_all(&self.folder)?;
+        private::create_dir(&self.folder)?;
         for closed in &self.closed {
             if closed.last > self.synced {
                 rewrite_file(&closed.path)?;
@@ -237,7 +238,7 @@ impl SegmentedLog {
         let spare = match &mut self.new_spare {
             Some(spare) => spare,
             none => {
-                let file = File::create(self.folder.join(NEW_SPARE))?;
+                let file = private::file().create(true).truncate(true).open(self.folder.join(NEW_SPARE))?;
                 none.insert(SegmentFile::new(file, self.segment_bytes)?)
             }
         };
@@ -311,9 +312,9 @@ impl Segment {
         let file = match spare {
             Some(spare) => {
                 fs::rename(spare, &path)?;
-                OpenOptions::new().write(true).open(&path)?
+                private::file().open(&path)?
             }
-            None => OpenOptions::new().write(true).create_new(true).open(&path)?,
+            None => private::file().create_new(true).open(&path)?,
         };
         Ok(Segment {
             generation,

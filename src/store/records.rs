@@ -18,7 +18,7 @@ pub(crate) mod value_log;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,6 +40,7 @@ use self::key_index::KeyIndex;
 use self::loading::{Loaded, LoadedRecords, LoadedSlot, RecentReads};
 use self::usage::Usage;
 use self::value_log::ValueLog;
+use super::directory::private;
 use super::sled::Database;
 use super::worker::note_progress;
 use super::{DiskOptions, OpenError};
@@ -283,7 +284,7 @@ impl Store for SledStore {
 
 /// Opens or creates a store's value log, and durably marks the store as having this layout.
 pub(crate) fn open_value_log(folder: &Path, options: &DiskOptions) -> io::Result<ValueLog> {
-    fs::create_dir_all(folder)?;
+    private::create_dir(folder)?;
     File::create(folder.join(LAYOUT_MARKER))?;
     ValueLog::open(folder, options.value_segment_bytes())
 }

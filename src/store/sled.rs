@@ -35,6 +35,7 @@ use self::compression::{compress, decompress};
 use self::durability::DatabaseSync;
 use super::OpenError;
 use super::directory::files::{disk_usage, files_in, if_exists, sync_folder};
+use super::directory::private;
 use super::worker::note_progress;
 
 /// The usual limit of a block's size before compression. A page holds up to 16 blocks, and a flipped bit in it costs all
@@ -88,7 +89,7 @@ impl Database {
     /// Opens or creates the database in `folder`. `segment_bytes` cannot change for an existing database.
     pub(super) fn open(folder: &Path, segment_bytes: u64, cache_bytes: u64) -> Result<Database, OpenError> {
         let refused = |source| OpenError::io("open the store in", folder, source);
-        fs::create_dir_all(folder).map_err(refused)?;
+        private::create_dir(folder).map_err(refused)?;
         for name in files_in(folder).map_err(refused)? {
             if name.extension().is_some_and(|extension| extension == "generating") {
                 fs::remove_file(name).map_err(refused)?;

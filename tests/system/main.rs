@@ -36,6 +36,7 @@ mod operations;
 mod output;
 mod peers;
 mod power_cuts;
+mod privacy;
 mod process_life;
 mod prompt;
 mod redis;

@@ -55,7 +55,7 @@ pub(crate) struct GetArgs {
     /// If there are several values, print only the one with the newest timestamp
     #[arg(long)]
     latest: bool,
-    /// Write the value to this file, byte for byte
+    /// Write the value to this file, byte for byte. Only you can read a new file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["more", "json"], value_parser = local_path())]
     file: Option<PathBuf>,
     #[command(flatten)]

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -19,6 +20,7 @@ use starling_scenario::zones::ZoneList;
 use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};
+use crate::private;
 use crate::prompt::completion::Completion;
 use crate::prompt::editor::say;
 use crate::prompt::terminal::Terminal;
@@ -141,6 +143,7 @@ impl LabArgs {
     }
 
     fn run_here(mut self) -> CommandResult {
+        private::set_umask();
         let scenario = self.scenario.as_deref().map(super::scenario::read).transpose()?;
         if let Some(scenario) = &scenario {
             scenario.check_for_lab().map_err(Failure::Failed)?;
@@ -335,7 +338,9 @@ impl TemporaryDirectory {
     pub(super) fn new(prefix: &str) -> Result<TemporaryDirectory, Failure> {
         let name = format!("{prefix}-{:016x}", getrandom::u64().map_err(Failure::failed)?);
         let path = std::env::temp_dir().join(name);
-        std::fs::create_dir(&path)
+        std::fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
             .map_err(|error| Failure::Failed(format!("{}: {error}", path.display())))?;
         Ok(TemporaryDirectory(path))
     }

@@ -28,7 +28,7 @@ use self::reload::Reloader;
 use crate::args::default_peer;
 use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
-use crate::{log, open_files};
+use crate::{log, open_files, private};
 
 /// Names the file of settings that all nodes share. The systemd unit sets it.
 pub(super) const SHARED_SETTINGS_VARIABLE: &str = "STARLING_SHARED_SETTINGS";
@@ -187,6 +187,7 @@ impl NodeArgs {
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_thp_disable(true);
         open_files::raise_limit(OPEN_FILES_MIN);
+        private::set_umask();
         let exit_with_stdin = self.exit_with_stdin;
         // The nodes of a lab inherit the environment, but an invitation there is not meant for them.
         let invitation = if exit_with_stdin { None } else { self.invitation.read()? };

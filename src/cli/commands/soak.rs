@@ -115,6 +115,7 @@ impl SoakArgs {
         }
         let options = self.options()?;
         self.announce(&options);
+        crate::private::set_umask();
         let mut temporary = None;
         let dir = match &self.dir {
             Some(dir) => dir.clone(),

@@ -1,7 +1,7 @@
 //! Runs a single operation from the command line. Shared by `set`, `put`, `get`, `delete`, `increment`,
 //! `expire`, `map` and `explain`.
 
-use std::io::{IsTerminal, stdout};
+use std::io::{IsTerminal, Write, stdout};
 use std::path::Path;
 
 use starling_core::causality::ContextToken;
@@ -132,7 +132,10 @@ pub(crate) fn save(
         };
         return Err(Failure::Failed(format!("{key} {why}. Nothing was written to {}", file.display())));
     };
-    std::fs::write(file, value)
+    crate::private::file()
+        .truncate(true)
+        .open(file)
+        .and_then(|mut file| file.write_all(value))
         .map_err(|error| Failure::Failed(format!("cannot write {}: {error}", file.display())))?;
     eprintln!("{} bytes{}", value.len(), answer::read_note(read, 1, session.names()));
     Ok(())

@@ -1,4 +1,5 @@
 use starling_protocol::storage::store::contract::{self, record, slot};
+use std::fs;
 
 use super::*;
 

@@ -22,7 +22,7 @@ use starling_core::wire::frame::LARGE_BYTES;
 
 use super::lock;
 use crate::directory::files::{files_in, if_exists, sync_folder};
-use crate::directory::os;
+use crate::directory::{os, private};
 
 /// The name of the value log's directory within a store.
 pub(crate) const FOLDER: &str = "values";
@@ -82,7 +82,7 @@ impl ValueLog {
     /// Opens or creates the value log of the store in `store`.
     pub(crate) fn open(store: &Path, segment_bytes: u64) -> io::Result<ValueLog> {
         let folder = store.join(FOLDER);
-        fs::create_dir_all(&folder)?;
+        private::create_dir(&folder)?;
         folder.ancestors().take(3).try_for_each(sync_folder)?;
         let mut lengths = BTreeMap::new();
         for path in files_in(&folder)? {
@@ -145,7 +145,7 @@ impl ValueLog {
             Some(file) => file,
             None => {
                 writer.newest += 1;
-                let file = File::create_new(self.path(writer.newest))?;
+                let file = private::file().read(true).create_new(true).open(self.path(writer.newest))?;
                 sync_folder(&self.folder)?;
                 file
             }
@@ -228,7 +228,7 @@ pub(crate) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
 
 fn share_with(from: &Path, to: &Path, share: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
     let folder = to.join(FOLDER);
-    fs::create_dir_all(&folder)?;
+    private::create_dir(&folder)?;
     for segment in files_in(&from.join(FOLDER))? {
         share(&segment, &folder.join(segment.file_name().unwrap_or_default()))?;
     }

@@ -31,6 +31,7 @@ use nix::libc::{dev_t, ino_t};
 use nix::sys::stat::fstat;
 
 use crate::directory::files::{files_in, if_exists, sync_folder};
+use crate::directory::private;
 
 /// Flags that the kernel rejects, and for which our `sync_file_range` succeeds without doing anything.
 #[cfg(target_os = "linux")]
@@ -59,7 +60,7 @@ impl DatabaseSync {
     /// Must be called before sled opens the database in `folder`. Syncs any data that a killed process left
     /// in the page cache, because sled treats everything that it can read as durable.
     pub(super) fn open(folder: &Path) -> io::Result<Arc<DatabaseSync>> {
-        let file = File::options().create(true).truncate(false).write(true).open(folder.join("db"))?;
+        let file = private::file().create(true).open(folder.join("db"))?;
         let database = Arc::new(DatabaseSync {
             file_id: file_id(file.as_fd())?,
             file,

@@ -14,11 +14,11 @@
 //! revoked/NAME/     the bundle of a revoked application, without its credentials
 //! ```
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use starling_bulk::files;
@@ -34,6 +34,7 @@ use super::layout::{ADMIN, App, Host, Layout, Role, with_port};
 use super::settings::node_files;
 use crate::commands::token;
 use crate::failure::{CommandResult, Failure};
+use crate::private::create_dir;
 
 /// Where a host's bundle installs its `etc`.
 pub(super) const HOST_ETC: &str = "/etc/starling";
@@ -301,10 +302,6 @@ pub(super) fn client_settings(seeds: &[String], folder: &Path, name: &str) -> St
         file(&format!("{name}.pem")),
         file(&format!("{name}.key")),
     )
-}
-
-pub(super) fn create_dir(path: &Path) -> CommandResult {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failure("create", path))
 }
 
 pub(super) fn replace(path: &Path, text: &str) -> CommandResult {

@@ -14,7 +14,7 @@ use starling_server::config::Settings;
 use starling_server::signals::Signals;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bundles::{Directory, HOST_ETC, client_settings, create_dir, failure, replace};
+use super::bundles::{Directory, HOST_ETC, client_settings, failure, replace};
 use super::host_list::parse_address;
 use super::layout::{App, Host, Layout};
 use super::settings;
@@ -22,6 +22,7 @@ use crate::commands::gateway::startup::is_signalled_within;
 use crate::commands::node::SHARED_SETTINGS_VARIABLE;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
+use crate::private::create_dir;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -5,7 +5,6 @@
 //! not confuse it with the [supervisor](starling_lab::supervisor), a separate process that kills the nodes if
 //! the lab process is killed.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -21,7 +20,7 @@ use starling_scenario::zones::ZoneList;
 
 use super::{CommandLine, Input, LabArgs, TemporaryDirectory};
 use crate::failure::{CommandResult, Failure};
-use crate::output;
+use crate::{output, private};
 
 /// The hidden command that runs a detached lab.
 pub(crate) const COMMAND: &str = "lab-supervisor";
@@ -90,9 +89,9 @@ pub(super) fn detach(dir: &Path, args: &LabArgs) -> CommandResult {
 /// Starts a lab in a background process, and waits until all of its nodes are running.
 pub(super) fn start(dir: &Path, args: &LabArgs, lifetime: Lifetime) -> Result<Started, Failure> {
     let LabArgs { nodes, replicas, zones, web, .. } = args;
-    std::fs::create_dir_all(dir).map_err(|error| Failure::Failed(format!("{}: {error}", dir.display())))?;
+    private::create_dir(dir)?;
     let log = dir.join("supervisor.log");
-    let log = File::options().create(true).append(true).open(&log).map_err(Failure::failed)?;
+    let log = private::file().append(true).open(&log).map_err(Failure::failed)?;
     let mut command = program::command().map_err(Failure::failed)?;
     command.arg(COMMAND).arg("--dir").arg(dir).arg(format!("--pipelines={}", args.pipelines));
     if let Some(nodes) = nodes {
@@ -151,6 +150,7 @@ impl DetachedLabArgs {
         // A new session lets the lab outlive the terminal. `setsid` fails only for a process group leader,
         // and a newly spawned child is not one.
         let _ = nix::unistd::setsid();
+        private::set_umask();
         // `--exec` blocks the signals that it forwards, and the nodes must not inherit that.
         let _ = SigSet::empty().thread_set_mask();
         // The parent deletes the directory too, unless it is killed.

@@ -26,6 +26,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::directory::files::{files_in, if_exists, sync_folder};
 use crate::directory::os;
+use crate::directory::private;
 use crate::records::lock;
 use crate::sled::panic_message;
 use crate::worker::note_progress;
@@ -65,6 +66,7 @@ pub(super) struct Tree {
 impl Tree {
     /// Opens or creates a tree.
     pub(super) fn open(folder: &Path) -> io::Result<Tree> {
+        private::create_dir(folder)?;
         verify_list_of_tables(folder)?;
         remove_unreadable_tables(folder)?;
         let (sequence, stop) = (SequenceNumberCounter::default(), Stop::default());

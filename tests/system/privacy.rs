@@ -1,0 +1,72 @@
+//! What the other users of the machine can read, under the usual umask.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use starling::client::Authority;
+use starling::node::{Node, Options};
+
+use crate::lab::TestLab;
+use crate::program::{PATIENCE, Place, wait};
+
+fn is_private(path: &Path) -> bool {
+    fs::metadata(path).map_or(true, |metadata| metadata.permissions().mode() & 0o077 == 0)
+}
+
+/// A path and everything below it.
+fn tree(path: &Path) -> Vec<PathBuf> {
+    let children = fs::read_dir(path).into_iter().flatten().flat_map(|entry| tree(&entry.unwrap().path()));
+    children.chain([path.to_owned()]).collect()
+}
+
+#[track_caller]
+fn assert_private(paths: impl IntoIterator<Item = PathBuf>) {
+    let (private, open): (Vec<_>, Vec<_>) = paths.into_iter().partition(|path| is_private(path));
+    assert!(open.is_empty() && !private.is_empty(), "{open:#?}");
+}
+
+#[test]
+fn data_directory_and_saved_value_are_private() {
+    let place = Place::new();
+    let (node, address) = place.lone_node();
+    place.run(&["set", "password", "hunter2", "--connect", &address]).ok();
+    place.run(&["get", "password", "--file", &place.text("value"), "--connect", &address]).ok();
+    assert_private(["data", "value"].iter().flat_map(|name| tree(&place.path(name))));
+
+    drop(node);
+    let folders = ["data", "data/log", "data/store"].map(|name| place.path(name));
+    folders.iter().for_each(|path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap());
+    let _node = place.lone_node();
+    assert_private(folders);
+}
+
+#[test]
+fn lab_is_private_but_its_command_keeps_the_umask() {
+    let lab = TestLab::start(1);
+    lab.run(&["set", "password", "hunter2"]).ok();
+    lab.command("backup n1").ok();
+    assert_private(tree(&lab.dir()));
+
+    let place = Place::new();
+    let umask = std::process::Command::new("/bin/sh").args(["-c", "umask"]).output().unwrap().stdout;
+    let ran = place.run(&["lab", "--nodes", "1", "--dir", &place.text("lab"), "--exec", "umask"]).ok();
+    assert_eq!(ran.out.as_bytes(), umask);
+    assert_private(tree(&place.path("lab")));
+}
+
+#[test]
+fn embedded_node_keeps_its_data_private_without_a_umask() {
+    let place = Place::new();
+    let credentials =
+        Authority::create("test").unwrap().issue_node("c", "n1").unwrap().credentials().unwrap();
+    let options = Options::new(place.path("data")).listen("127.0.0.1:0").credentials(credentials);
+    let node = wait(Node::start(options)).unwrap();
+    wait(node.ready(PATIENCE)).unwrap();
+    wait(wait(node.client()).unwrap().set("password", "hunter2").deadline(PATIENCE)).unwrap();
+    wait(node.stop()).unwrap();
+    let has_value =
+        |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.windows(7).any(|part| part == b"hunter2"));
+    assert_private(tree(&place.path("data")).into_iter().filter(has_value));
+    assert_private(["", "log", "store", "store-index"].map(|name| place.path("data").join(name)));
+}
