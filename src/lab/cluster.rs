@@ -126,6 +126,7 @@ impl Lab {
             let nodes = nodes.unwrap_or(5);
             LabRecord::new(nodes, replicas.unwrap_or(3), &assign(nodes)?.unwrap_or_default())?
         };
+        record.create_missing_authority()?;
         let nodes = record.nodes.iter().map(|node| NodeProcess::new(&dir, &node.name, Some(node.address)));
         let nodes = nodes.collect::<Result<_, _>>()?;
         let (faults, clients) = (LinkFaults::default(), BTreeMap::new());

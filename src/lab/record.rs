@@ -214,13 +214,18 @@ impl LabRecord {
         self.nodes.iter().filter(|node| !node.joined).count()
     }
 
+    pub(super) fn create_missing_authority(&self) -> Result<(), LabError> {
+        Authority::load_or_create(&self.config_dir.join("authority"))?;
+        Ok(())
+    }
+
     /// Issues admin credentials from the lab's CA.
     pub fn client_credentials(&self) -> Result<Credentials, LabError> {
         self.credentials_named("lab")
     }
 
     pub(super) fn credentials_named(&self, name: &str) -> Result<Credentials, LabError> {
-        let authority = Authority::load_or_create(&self.config_dir.join("authority"))?;
+        let authority = Authority::load(&self.config_dir.join("authority"))?;
         Ok(authority.issue_client(name, Role::Admin)?.credentials()?)
     }
 

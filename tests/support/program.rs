@@ -44,6 +44,11 @@ impl Place {
         self.text(name)
     }
 
+    /// Creates the development CA, as the first node would.
+    pub(crate) fn create_ca(&self) {
+        self.run(&["cert", "authority", "--dir", &self.text("config/authority")]).ok();
+    }
+
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         self.command_of(Path::new(env!("CARGO_BIN_EXE_starling")), arguments)
     }

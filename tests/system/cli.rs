@@ -66,6 +66,7 @@ fn scenario_accepts_a_seed_and_no_random_options() {
 #[test]
 fn unreachable_cluster_is_reported_as_json() {
     let place = Place::new();
+    place.create_ca();
     let address = free_address().to_string();
     let get = place.run(&["get", "k", "--json", "--connect", &address]).failed(1, "no node could be reached");
     let answer = get.json();
@@ -427,6 +428,7 @@ fn only_certificates_from_the_cluster_ca_are_accepted() {
     run(&["put", "k", "v"], "guest").failed(1, "not applied");
     run(&["explain", "k"], "boss").ok();
     // Without `--ca` the client uses the development authority, which the node does not trust.
+    place.create_ca();
     place.run(&["get", "k", "--connect", &address]).failed(1, "no node could be reached");
     run(&["get", "k"], "app").ok();
 }

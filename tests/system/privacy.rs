@@ -1,14 +1,15 @@
-//! What the other users of the machine can read, under the usual umask.
+//! What the other users of the machine can read under the usual umask, and which commands create private keys.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use starling::client::Authority;
 use starling::node::{Node, Options};
 
 use crate::lab::TestLab;
-use crate::program::{PATIENCE, Place, wait};
+use crate::program::{PATIENCE, Place, Process, free_address, wait};
 
 fn is_private(path: &Path) -> bool {
     fs::metadata(path).map_or(true, |metadata| metadata.permissions().mode() & 0o077 == 0)
@@ -49,7 +50,7 @@ fn lab_is_private_but_its_command_keeps_the_umask() {
     assert_private(tree(&lab.dir()));
 
     let place = Place::new();
-    let umask = std::process::Command::new("/bin/sh").args(["-c", "umask"]).output().unwrap().stdout;
+    let umask = Command::new("/bin/sh").args(["-c", "umask"]).output().unwrap().stdout;
     let ran = place.run(&["lab", "--nodes", "1", "--dir", &place.text("lab"), "--exec", "umask"]).ok();
     assert_eq!(ran.out.as_bytes(), umask);
     assert_private(tree(&place.path("lab")));
@@ -69,4 +70,17 @@ fn embedded_node_keeps_its_data_private_without_a_umask() {
         |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.windows(7).any(|part| part == b"hunter2"));
     assert_private(tree(&place.path("data")).into_iter().filter(has_value));
     assert_private(["", "log", "store", "store-index"].map(|name| place.path("data").join(name)));
+}
+
+#[test]
+fn only_a_node_creates_the_ca_and_status_waits_for_it() {
+    let (place, address) = (Place::new(), free_address().to_string());
+    let mut waiting = place.command(&["status", "--wait", "2m", "--connect", &address]);
+    let mut waiting = Process(waiting.stdout(Stdio::null()).spawn().unwrap());
+    for command in [&["get", "k"][..], &["set", "k", "v"], &["status"], &["status", "--wait", "500ms"]] {
+        place.run(&[command, &["--connect", &address]].concat()).failed(1, "there is no development CA");
+    }
+    assert!(!place.path("config").exists());
+    let _node = place.node(&["--data", &place.text("data"), "--listen", &address]);
+    assert!(waiting.0.wait().unwrap().success());
 }

@@ -10,11 +10,11 @@ use starling_lab::record::LabRecord;
 use starling_server::config::ADDRESS_DEFAULT;
 use starling_text::parse_duration;
 use starling_transport::address::{NODE_PORT, complete};
-use starling_transport::authority::Authority;
+use starling_transport::authority::{Authority, development_directory};
 use starling_transport::certificate::Credentials;
 use starling_transport::identity::Role;
 
-use super::connection_settings::{Addresses, ConnectionSettings};
+use super::connection_settings::{Addresses, ConnectionSettings, lacks_development_ca};
 use super::connector::{Connector, CredentialReloader};
 use crate::failure::Failure;
 
@@ -111,6 +111,11 @@ impl ConnectionArgs {
         Ok(seeds)
     }
 
+    /// Whether the credentials would come from the development CA, and no node or lab has created it yet.
+    pub(crate) fn lacks_credentials(&self) -> bool {
+        self.lab.is_none() && self.ca.is_none() && lacks_development_ca()
+    }
+
     fn credentials(&self) -> Result<Credentials, Failure> {
         match (&self.ca, &self.cert, &self.private_key) {
             (Some(ca), Some(cert), Some(key)) => Credentials::load(ca, cert, key).map_err(Failure::failed),
@@ -122,7 +127,15 @@ impl ConnectionArgs {
 /// Issues a certificate from the development CA. It has the admin role, because users may do anything on
 /// their own machine.
 fn development_credentials() -> Result<Credentials, Failure> {
-    let authority = Authority::load_or_create_development().map_err(Failure::failed)?;
+    let directory = development_directory().map_err(Failure::failed)?;
+    if lacks_development_ca() {
+        return Err(Failure::Failed(format!(
+            "no credentials: there is no development CA in {}. Start a node or a lab as this user, which creates \
+             it. For a cluster on other machines, pass --ca, --cert and --key",
+            directory.display()
+        )));
+    }
+    let authority = Authority::load(&directory).map_err(Failure::failed)?;
     let issued = authority.issue_client("cli", Role::Admin).map_err(Failure::failed)?;
     issued.credentials().map_err(Failure::failed)
 }

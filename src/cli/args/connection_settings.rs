@@ -56,14 +56,17 @@ impl From<AddressesText> for Addresses {
     }
 }
 
+pub(super) fn lacks_development_ca() -> bool {
+    development_directory().is_ok_and(|directory| matches!(directory.try_exists(), Ok(false)))
+}
+
 impl ConnectionSettings {
     /// Fills in missing settings from the environment, the file and the default peer.
     pub(super) fn or_defaults(self) -> Result<ConnectionSettings, Failure> {
         let named = self.or_named()?;
         // An address alone means the development CA. But no running node can trust a CA that does not exist yet.
-        let lacks_ca = || development_directory().is_ok_and(|directory| !directory.exists());
         match default_peer::directory() {
-            Some(peer) if !named.has_identity() && (!named.has_place() || lacks_ca()) => {
+            Some(peer) if !named.has_identity() && (!named.has_place() || lacks_development_ca()) => {
                 named.or_else(|| ConnectionSettings::of_file(&peer.join(FILE_NAME)))
             }
             _ => Ok(named),

@@ -7,9 +7,25 @@ use starling_client::Client;
 use super::admission::check_settled;
 use super::replicas::ReplicaStates;
 use super::status::ask_reachable;
+use crate::args::connection::ConnectionArgs;
 use crate::args::connector::Connector;
+use crate::failure::Failure;
+use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Waits while a node that is starting has yet to create the development CA. Returns the rest of `timeout`.
+pub(crate) fn wait_for_credentials(
+    connection: &ConnectionArgs,
+    mut timeout: Duration,
+) -> Result<Duration, Failure> {
+    let _spinner = output::spinner("waiting for a node to create the development CA");
+    while !timeout.is_zero() && connection.clone().or_defaults()?.lacks_credentials() {
+        std::thread::sleep(POLL_INTERVAL);
+        timeout = timeout.saturating_sub(POLL_INTERVAL);
+    }
+    Ok(timeout)
+}
 
 /// Waits until no node is about to be admitted, and all replicas are ready, reach each other, and have caught up. See [`wait_for`] for
 /// `keep_waiting`.

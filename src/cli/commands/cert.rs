@@ -15,8 +15,8 @@ use crate::output;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 `starling init` does all of this for a new cluster. Create one certificate authority (CA) per cluster, and keep its private key off the nodes. Give each node \
-and client the three files that were issued for it. None of this is needed on a single machine, where a \
-development CA is created on first use.
+and client the three files that were issued for it. None of this is needed on a single machine, where the \
+first node or lab creates a development CA.
 
 Examples:
   starling cert authority --dir ./authority --name prod

@@ -26,7 +26,7 @@ use crate::cluster::copying::CopyProgress;
 use crate::cluster::replicas::{REACHED_ONLY_BY_PEERS, ReplicaStates, ask_members, is_reached_only_by_peers};
 use crate::cluster::ring_change::change_text;
 use crate::cluster::status::{Answers, ask_nodes, connector, is_well, state, total};
-use crate::cluster::wait::wait_until_caught_up;
+use crate::cluster::wait::{wait_for_credentials, wait_until_caught_up};
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns, coloured, duration_text};
 use crate::requests::session::Session;
@@ -71,8 +71,9 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(crate) fn run(self) -> CommandResult {
+        let time_left = self.wait.map(|span| wait_for_credentials(&self.connection, span)).transpose()?;
         let connector = connector(&self.connection)?;
-        if let Some(span) = self.wait {
+        if let Some(span) = time_left {
             let spinner = output::spinner("");
             wait_until_caught_up(&connector, span, |why| {
                 spinner.set_message(crate::output::escape::controls(why).into_owned());

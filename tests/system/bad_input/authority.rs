@@ -34,6 +34,7 @@ fn node_from_another_ca_cannot_join() {
 fn client_from_another_ca_is_refused() {
     let mut target = TestNode::start();
     let elsewhere = Place::new();
+    elsewhere.create_ca();
     let get = elsewhere.run(&["get", "kept", "--connect", &target.address]);
     get.failed(1, "signed by an untrusted CA");
     let foreign = Authority::create("other").unwrap().issue_client("me", Role::Admin).unwrap();
