@@ -9,3 +9,4 @@ pub(crate) mod default_peer;
 pub(crate) mod entry;
 pub(crate) mod local_path;
 pub(crate) mod quorum;
+pub(crate) mod redis;

@@ -78,6 +78,7 @@ pub(crate) enum Action {
 /// How the replies for a command's keys become the command's reply.
 #[derive(Clone, Copy)]
 pub(crate) enum Combine {
+    /// The command is atomic across its keys in Redis, so several keys must be [allowed](crate::Allowed).
     Last,
     Array,
     /// The number of keys that replied 1.

@@ -139,6 +139,11 @@ async fn count(mut listing: Listing<'_>) -> Result<BTreeMap<u8, usize>> {
 /// key is deleted even if it has changed, because an `EXPIRE` would otherwise keep its stale value.
 async fn flush(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
     flush_mode(arguments)?;
+    // The keys of other databases have a suffix, which only Redis clients write.
+    if matches!(listing.database, None | Some(0)) && listing.prefixes()?.iter().any(Bytes::is_empty) {
+        let command = if listing.database.is_some() { "flushdb" } else { "flushall" };
+        listing.session.gateway.allowed.check_full_flush(command)?;
+    }
     let mut spool = KeySpool::new(FLUSH_MEMORY_BYTES_MAX);
     while let Some(page) = listing.next_page(PAGE_KEYS).await? {
         page.iter().try_for_each(|listed| spool.push(&listed.key)).map_err(spool_error)?;
@@ -171,6 +176,9 @@ fn delete_unless_lease(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {
 
 /// Copies first and deletes second, so that a failure in between leaves two copies rather than none.
 async fn rename(session: &Session, from: &Bytes, to: &Bytes) -> Result<Reply> {
+    if from != to {
+        session.gateway.allowed.check_non_atomic("rename", "ERR", "'rename'")?;
+    }
     let [source, target] =
         [from, to].map(|name| executor::atomic(&session.gateway.client, &session.key(name)));
     let original = source.get().await?;

@@ -13,6 +13,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod access;
+mod allowed;
 mod application;
 mod collection;
 mod commands;
@@ -50,6 +51,7 @@ use starling_transport::admission::Admission;
 pub use starling_transport::listener::{Address, Listener};
 
 pub use self::access::{Access, Authenticator};
+pub use self::allowed::Allowed;
 use self::application::Applications;
 pub use self::connection::Pipelines;
 use self::cursors::Cursors;
@@ -67,6 +69,7 @@ pub struct Options {
     pub authenticator: Option<Authenticator>,
     pub connections_max: usize,
     pub pipelines: Pipelines,
+    pub allowed: Allowed,
 }
 
 impl Default for Options {
@@ -76,6 +79,7 @@ impl Default for Options {
             authenticator: None,
             connections_max: limits::CONNECTIONS_DEFAULT,
             pipelines: Pipelines::default(),
+            allowed: Allowed::default(),
         }
     }
 }
@@ -93,6 +97,7 @@ struct Gateway {
     admission: Admission,
     connections_max: usize,
     pipelines: Pipelines,
+    allowed: Allowed,
     backlog_warning: Once,
     metrics: Metrics,
     input_bytes: Arc<AtomicUsize>,
@@ -115,6 +120,7 @@ impl Gateway {
             admission: Admission::default(),
             connections_max: options.connections_max,
             pipelines: options.pipelines,
+            allowed: options.allowed,
             backlog_warning: Once::new(),
             metrics: Metrics::new(),
             input_bytes: Arc::default(),

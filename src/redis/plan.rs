@@ -11,8 +11,8 @@ use indexmap::IndexMap;
 use starling_client::{AtomicEntry, Revision};
 
 use crate::Gateway;
-use crate::commands::{Combine, Command, Control, Kind, Unsupported};
-use crate::error::{Error, Result};
+use crate::commands::{Combine, Command, Control, Kind};
+use crate::error::Result;
 use crate::executor::{self, ReplyBudget, Step};
 use crate::resp::Reply;
 use crate::script::Invocation;
@@ -44,7 +44,14 @@ impl Work {
             Kind::EachKey { action, stride, combine } => {
                 let step =
                     |group: &[Bytes]| (session.key(&group[0]), Step::Command(action, group[1..].to_vec()));
-                let steps = combine.split(&arguments, stride, command.name)?.map(step).collect();
+                let steps = Vec::from_iter(combine.split(&arguments, stride, command.name)?.map(step));
+                if matches!(combine, Combine::Last) && steps.iter().any(|(key, _)| *key != steps[0].0) {
+                    session.gateway.allowed.check_non_atomic(
+                        command.name,
+                        "ERR",
+                        format!("'{}'", command.name),
+                    )?;
+                }
                 Work::Keys { steps, combine, writes: action.writes() }
             }
             Kind::Script(form) => {
@@ -116,11 +123,6 @@ impl Plan {
         self.replies.push(reply);
     }
 
-    /// Whether the plan has keys, and this is not one of them.
-    pub(crate) fn is_unrelated_to(&self, key: &Bytes) -> bool {
-        !self.steps.is_empty() && !self.steps.contains_key(key)
-    }
-
     /// Appends a step, and returns the index of its key.
     fn push(&mut self, key: Bytes, step: Step) -> usize {
         let entry = self.steps.entry(key);
@@ -143,7 +145,7 @@ impl Plan {
     }
 
     /// Like [`run`](Plan::run), but returns `None` and does nothing if `key` may have changed since
-    /// `revision`.
+    /// `revision`. The plan must use no other key.
     pub(crate) async fn run_if_unchanged(
         mut self,
         gateway: &Gateway,
@@ -151,13 +153,6 @@ impl Plan {
         revision: Revision,
     ) -> Result<Option<Vec<Reply>>> {
         let steps = self.steps.swap_remove(key).unwrap_or_default();
-        if !self.steps.is_empty() {
-            Unsupported::SeveralKeys.report("exec");
-            return Err(Error::fixed(
-                "EXECABORT Transaction discarded: after WATCH it may use only the watched key, because \
-                 Starling has no atomic operations on several keys",
-            ));
-        }
         let results = executor::run_if_unchanged(gateway, key, steps, revision).await?;
         Ok(results.map(|results| assemble(self.replies, vec![results])))
     }

@@ -65,8 +65,8 @@ impl Invocation {
         self.role >= Role::Writer && !self.is_read_only
     }
 
-    /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit changes
-    /// nothing.
+    /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit, or fails
+    /// after it has tried to use another key, changes nothing.
     pub(crate) fn run(&self, entry: &mut AtomicEntry) -> Result<Reply> {
         interpreter::run(self, entry)
     }

@@ -1,5 +1,7 @@
 //! `MULTI`, `EXEC` and `WATCH`: commands are queued in the gateway, and then run as one [`Plan`].
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures_lite::future;
 use starling_client::Revision;
@@ -137,7 +139,10 @@ impl Transaction {
         }
         // Commands such as `SELECT` change a copy of the session, which is dropped if the transaction aborts.
         let (mut plan, mut updated) = (Plan::default(), session.clone());
+        // A command that is refused for its keys has no steps, but the other commands must not run without it.
+        let mut keys = BTreeSet::new();
         for (command, arguments) in queue.commands {
+            keys.extend(command.key_names(&arguments).map(|name| updated.key(name)));
             plan.add(Work::of(&mut updated, command, arguments));
             // A script without a key has just run, so give other connections a turn.
             if let Kind::Script { .. } = command.kind {
@@ -146,13 +151,25 @@ impl Transaction {
         }
         let gateway = &session.gateway;
         let replies = match watch {
+            Watch::Key(watched, _) if keys.iter().any(|key| *key != watched) => {
+                Unsupported::SeveralKeys.report("exec");
+                return Err(Error::fixed(
+                    "EXECABORT Transaction discarded: after WATCH it may use only the watched key, because \
+                     Starling has no atomic operations on several keys",
+                ));
+            }
             // After `TRYAGAIN`, go-redis would resend the transaction without its `WATCH`.
             Watch::Key(key, revision) => match plan.run_if_unchanged(gateway, &key, revision).await {
                 Err(error) if error.as_try_again().is_some() => None,
                 result => result?,
             },
-            Watch::Failed(key) if !plan.is_unrelated_to(&key) => None,
-            _ => Some(plan.run(gateway).await?),
+            Watch::Failed(key) if keys.is_empty() || keys.contains(&key) => None,
+            _ => {
+                if keys.len() > 1 {
+                    gateway.allowed.check_non_atomic("multi", "EXECABORT", "Transaction discarded: MULTI")?;
+                }
+                Some(plan.run(gateway).await?)
+            }
         };
         let Some(replies) = replies else { return Ok(Reply::NullArray) };
         *session = updated;

@@ -87,6 +87,10 @@ pub struct RedisConfig {
     pub connections_max: usize,
     /// Whether a connection's commands on different keys may overlap.
     pub has_concurrent_pipelines: bool,
+    /// Whether a transaction, `MSET` or `RENAME` on several keys runs key by key. Default: it is refused.
+    pub allow_non_atomic: bool,
+    /// Whether a flush may delete all keys of the cluster. Default: no.
+    pub allow_full_flush: bool,
 }
 
 /// Options of the HTTP interface.

@@ -298,7 +298,10 @@ fn revocation_ends_open_connections_and_covers_certificates_from_before_a_renewa
 #[test]
 fn application_gets_only_new_credentials_after_a_revocation() {
     let prod = Directory(Place::new());
-    prod.init(&format!("{HOSTS} --app shop --prefix store: --redis-port 6390 --pipelines concurrent")).ok();
+    prod.init(&format!(
+        "{HOSTS} --app shop --prefix store: --redis-port 6390 --pipelines concurrent --allow-non-atomic"
+    ))
+    .ok();
     prod.0.write("prod/apps/shop/machines", b"app1\n");
     let before = prod.files();
     prod.init("--revoke shop").ok();
@@ -314,10 +317,12 @@ fn application_gets_only_new_credentials_after_a_revocation() {
     assert_eq!(prod.credentials("apps/shop/etc", "shop").scope().to_string(), "store:");
 
     prod.init("--revoke shop").ok();
-    prod.init("--app shop --redis-port 6391").ok();
+    prod.init("--app shop --redis-port 6391 --metrics 127.0.0.1:7481").ok();
+    prod.init("--allow-non-atomic").failed(2, "--app");
+    prod.init("--app shop --allow-full-flush").failed(2, "already exists");
     assert!(
         prod.read("apps/shop/etc/gateway.env")
-            .contains("'store:'\nREDIS=127.0.0.1:6391\nPIPELINES=concurrent")
+            .contains("'store:'\nREDIS=127.0.0.1:6391\nPIPELINES=concurrent\nOPTIONS='--allow-non-atomic --metrics=127.0.0.1:7481'")
     );
     fs::remove_dir_all(prod.0.path("prod/apps/shop")).unwrap();
     assert!(prod.init("--app shop").ok().out.contains("keys under store:"));

@@ -21,6 +21,7 @@ use starling_transport::latch::Latch;
 
 use self::startup::{parse_any_address, parse_socket_mode, with_socket_mode};
 use crate::args::connection::ConnectionArgs;
+use crate::args::redis::AllowArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files, output};
 
@@ -42,8 +43,9 @@ reloaded when they change, and on SIGHUP.
 --pipelines concurrent is much faster for clients that share one connection. It keeps the order of a \
 connection's commands on each key, but not across keys: wait for your writes before you unlock.
 
-Strings, hashes, lists, sets, sorted sets, expiry, transactions and Lua scripts are supported. Nothing is atomic across several keys; \
-see docs/applications/redis-reference.md. Without --prefix, FLUSHDB also deletes the keys of the cluster's other clients.
+Strings, hashes, lists, sets, sorted sets, expiry, transactions and Lua scripts are supported. Nothing is atomic across several keys, \
+so MULTI, MSET and RENAME are limited to one key; see docs/applications/redis-reference.md. redis-py's default pipelines and \
+Django's set_many need --allow-non-atomic.
 
 Examples:
   starling gateway --lab ./lab --pipelines concurrent
@@ -61,6 +63,8 @@ pub(crate) struct GatewayArgs {
     /// Whether a Redis connection's commands on different keys may overlap: ordered or concurrent
     #[arg(long, value_name = "MODE", default_value_t)]
     pipelines: Pipelines,
+    #[command(flatten)]
+    allow: AllowArgs,
     /// Also serve the HTTP API, on a loopback HOST:PORT or a Unix socket
     #[arg(long, value_name = "ADDR", value_parser = |text: &str| Address::parse(text, HTTP_PORT))]
     http: Option<Address>,
@@ -159,7 +163,13 @@ impl GatewayArgs {
         let (authenticator, watch) =
             tokens.map(|(file, initial)| tokens::follow(file, initial, http.clone())).unzip();
         watch.as_ref().map(|watch| on_sighup(Arc::clone(&watch.request))).transpose()?;
-        let options = Options { prefix, authenticator, connections_max, pipelines: self.pipelines };
+        let options = Options {
+            prefix,
+            authenticator,
+            connections_max,
+            pipelines: self.pipelines,
+            allowed: self.allow.allowed(),
+        };
 
         output::line(&format!("REDIS_URL={}", shell_words::quote(&redis.address().url("redis"))));
         for url in http.iter().flat_map(|http| &http.urls) {

@@ -18,6 +18,7 @@ use starling_lab::web;
 use starling_scenario::zones::ZoneList;
 
 use crate::args::local_path::local_path;
+use crate::args::redis::AllowArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};
 use crate::private;
@@ -111,9 +112,11 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "MODE", default_value_t, conflicts_with = "command")]
     pipelines: starling_redis::Pipelines,
     #[command(flatten)]
+    allow: AllowArgs,
+    #[command(flatten)]
     shown: OutputOptions,
     /// Command to send to the lab that is running in --dir, or else in $STARLING_LAB
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas", "zones"])]
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas", "zones", "AllowArgs"])]
     command: Vec<String>,
 }
 
@@ -182,7 +185,10 @@ impl LabArgs {
         let terminal = Terminal::of_standard_input(&interrupted);
         let (dir, record, refusals) = (lab.dir().to_owned(), lab.record().clone(), refusals(&mut lab));
         let mut input = Input::new(&dir)?;
-        let frontend = Box::new(CommandLine { interrupted: terminal.is_some().then_some(interrupted) });
+        let frontend = Box::new(CommandLine {
+            interrupted: terminal.is_some().then_some(interrupted),
+            allowed: self.allow.allowed(),
+        });
         let mut interpreter = Interpreter::new(lab, frontend, input.queue.clone(), self.pipelines);
         let page =
             listener.map(|listener| interpreter.serve_web(listener)).transpose().map_err(Failure::Failed)?;

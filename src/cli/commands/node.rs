@@ -27,6 +27,7 @@ use self::redis::RedisService;
 use self::reload::Reloader;
 use crate::args::default_peer;
 use crate::args::local_path::local_path;
+use crate::args::redis::AllowArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files, private};
 
@@ -138,6 +139,8 @@ pub(crate) struct NodeArgs {
     /// ordered] [file: redis.pipelines]
     #[arg(long, value_name = "MODE")]
     pipelines: Option<starling_redis::Pipelines>,
+    #[command(flatten)]
+    allow: AllowArgs,
     /// File of tokens for HTTP and Redis clients, written by `starling token` [file: http.tokens]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
@@ -257,6 +260,8 @@ impl NodeArgs {
                 listen: self.redis,
                 listen_tls: self.rediss,
                 pipelines: self.pipelines.map(|mode| mode.to_string()),
+                allow_non_atomic: self.allow.allow_non_atomic.then_some(true),
+                allow_full_flush: self.allow.allow_full_flush.then_some(true),
                 ..RedisSettings::default()
             },
             ..Settings::default()

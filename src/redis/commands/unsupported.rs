@@ -6,10 +6,12 @@ use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use self::Unsupported::{Blocking, Cluster, Other, PubSub, ScriptKeys, SeveralKeys, Streams};
+use self::Unsupported::{
+    Blocking, Cluster, FullFlush, NonAtomic, Other, PubSub, ScriptKeys, SeveralKeys, Streams,
+};
 use super::arguments::keyword;
 use crate::error::{Error, excerpt};
-use crate::metrics;
+use crate::{Allowed, metrics};
 
 /// Each feature is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -23,6 +25,9 @@ pub(crate) enum Unsupported {
     SeveralKeys,
     /// A script that declares several keys, or uses any that it has not declared.
     ScriptKeys,
+    /// See [`Allowed`].
+    NonAtomic,
+    FullFlush,
     Cluster,
     Other,
 }
@@ -52,8 +57,8 @@ const FEATURES: &[(Unsupported, &str, &str)] = &[
 ];
 
 impl Unsupported {
-    pub(crate) const ALL: [Unsupported; 7] =
-        [Blocking, Streams, PubSub, SeveralKeys, ScriptKeys, Cluster, Other];
+    pub(crate) const ALL: [Unsupported; 9] =
+        [Blocking, Streams, PubSub, SeveralKeys, ScriptKeys, NonAtomic, FullFlush, Cluster, Other];
 
     pub(crate) fn label(self) -> &'static str {
         match self {
@@ -62,8 +67,19 @@ impl Unsupported {
             PubSub => "pubsub",
             SeveralKeys => "several_keys",
             ScriptKeys => "script_keys",
+            NonAtomic => "non_atomic",
+            FullFlush => "full_flush",
             Cluster => "cluster",
             Other => "other",
+        }
+    }
+
+    /// The option that allows the refused commands.
+    fn option(self) -> Option<&'static str> {
+        match self {
+            NonAtomic => Some(Allowed::NON_ATOMIC_FLAG),
+            FullFlush => Some(Allowed::FULL_FLUSH_FLAG),
+            _ => None,
         }
     }
 
@@ -80,6 +96,7 @@ impl Unsupported {
             tracing::warn!(
                 feature = self.label(),
                 command = is_name.then(|| command.to_ascii_uppercase()),
+                allow_with = self.option(),
                 "refused an unsupported Redis command; check that the application does not depend on it"
             );
         }

@@ -21,6 +21,8 @@ const OUT_OF_MEMORY: &str = "not enough memory";
 pub(super) struct Run {
     pub(super) budget: Budget,
     pub(super) entry: RefCell<AtomicEntry>,
+    /// Whether a call was refused because of its keys.
+    pub(super) has_crossed_keys: Cell<bool>,
     key_name: Option<Bytes>,
     role: Role,
     is_read_only: bool,
@@ -32,6 +34,7 @@ impl Run {
         Run {
             budget: Budget::new(),
             entry: RefCell::new(entry),
+            has_crossed_keys: Cell::new(false),
             key_name: invocation.key_name().cloned(),
             role: invocation.role,
             is_read_only: invocation.is_read_only,
@@ -57,13 +60,14 @@ impl Run {
                 action.apply(entry, &arguments[1..])
             }
             Kind::EachKey { action, stride, combine } => {
+                command.key_names(arguments).try_for_each(|name| self.check_key(name))?;
                 let groups = combine.split(arguments, stride, command.name)?;
-                groups.clone().try_for_each(|group| self.check_key(&group[0]))?;
                 combine.apply(groups.map(|group| action.apply(entry, &group[1..])))
             }
             Kind::Stateless(run) => run(entry.now(), arguments),
             kind => {
                 let uses_keys = matches!(kind, Kind::Keyspace(_));
+                self.has_crossed_keys.set(uses_keys || self.has_crossed_keys.get());
                 let feature = if uses_keys { Unsupported::ScriptKeys } else { Unsupported::Other };
                 feature.report(command.name);
                 Err(Error::generic(format!("the '{}' command is not allowed in a script", command.name)))
@@ -75,6 +79,7 @@ impl Run {
         if self.key_name.as_ref() == Some(name) {
             return Ok(());
         }
+        self.has_crossed_keys.set(true);
         Err(Unsupported::ScriptKeys.across_keys("eval", "a script can use only the key in KEYS[1]"))
     }
 }

@@ -93,7 +93,10 @@ impl Interpreter {
         };
         let result = self.sandbox.call((script, array(&invocation.keys)?, array(&invocation.arguments)?))?;
         let reply = convert::to_reply(&result, &run.budget, 0)?;
-        std::mem::swap(entry, &mut run.entry.borrow_mut());
+        // Redis would have run the whole script, so its first half must not take effect alone.
+        if !(run.has_crossed_keys.get() && matches!(reply, Reply::Error(_))) {
+            std::mem::swap(entry, &mut run.entry.borrow_mut());
+        }
         Ok(reply)
     }
 }

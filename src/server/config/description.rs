@@ -45,6 +45,8 @@ impl ServerConfig {
             ("redis.prefix", &format!("{:?}", self.redis.prefix)),
             ("redis.connections_max", &self.redis.connections_max),
             ("redis.pipelines", if self.redis.has_concurrent_pipelines { &"concurrent" } else { &"ordered" }),
+            ("redis.allow_non_atomic", &self.redis.allow_non_atomic),
+            ("redis.allow_full_flush", &self.redis.allow_full_flush),
             ("faults", &self.faults),
             ("log.format", &format!("{:?}", self.log.format).to_lowercase()),
         ]);

@@ -179,6 +179,10 @@ settings_table! {
         connections_max: usize,
         /// `ordered` or `concurrent`.
         pipelines: String,
+        /// Whether a transaction, `MSET` or `RENAME` on several keys runs key by key.
+        allow_non_atomic: bool,
+        /// Whether a flush may delete all keys of the cluster.
+        allow_full_flush: bool,
     }
 }
 
@@ -198,6 +202,8 @@ impl RedisSettings {
         };
         Ok(RedisConfig {
             has_concurrent_pipelines,
+            allow_non_atomic: self.allow_non_atomic.unwrap_or(false),
+            allow_full_flush: self.allow_full_flush.unwrap_or(false),
             listen: self.listen.map(|text| listen_address("redis.listen", &text, REDIS_PORT)).transpose()?,
             listen_tls: self
                 .listen_tls

@@ -57,7 +57,7 @@ fn limited_token_reads_lists_and_flushes_only_its_prefixes() {
                 Vec::from_iter(["token", "add", "--file", &file].into_iter().chain(flags.split(' ')));
             format!("AUTH {}", place.run(&arguments).ok().out.trim())
         });
-    let gateway = Gateway::start(&lab, &["--tokens", &file, "--prefix", "app/"]);
+    let gateway = Gateway::start(&lab, &["--tokens", &file, "--prefix", "app/", "--allow-non-atomic"]);
     let [mut owner, mut tenant] = [(); 2].map(|()| gateway.connect());
     owner.check(&format!("{unlimited}; MSET a:1 v c:1 v x v"), "+OK");
     tenant.check(&format!("{limited}; MSET b:1 v b:2 v d: v"), "+OK");
@@ -102,12 +102,14 @@ fn each_token_has_its_own_scripts_and_key_count() {
     shop.check("SCRIPT FLUSH", "+OK");
     bank_again.check(&run, ":7");
 
-    bank.check("MSET bank/a 1 bank/b 2", "+OK");
+    bank.check("SET bank/a 1; SET bank/b 2", "+OK");
     shop.check("SELECT 3; SET shop/a 1", "+OK");
     for (redis, line) in [(&mut bank, "db0:keys=2"), (&mut shop, "db3:keys=1")] {
         let expected = format!("# Keyspace\r\n{line},expires=0,avg_ttl=0\r\n");
         eventually("the keys are counted", || redis.run("INFO keyspace").text() == expected);
     }
+    bank.check("FLUSHALL", "+OK");
+    shop.check("EXISTS shop/a", ":1");
 }
 
 #[test]

@@ -62,11 +62,16 @@ impl Connection {
             stream.set_read_timeout(Some(PATIENCE))?;
             Box::new(stream)
         } else {
-            let stream = TcpStream::connect(url.split_once("://").map_or(url, |(_, address)| address))?;
+            let stream = TcpStream::connect(url.rsplit(['/', '@']).next().unwrap())?;
             stream.set_read_timeout(Some(PATIENCE))?;
             Box::new(stream)
         };
-        Ok(Connection(BufReader::new(stream)))
+        let mut connection = Connection(BufReader::new(stream));
+        if let Some((password, _)) = url.split_once("://default:").and_then(|(_, rest)| rest.split_once('@'))
+        {
+            connection.check(&format!("AUTH {password}"), "+OK");
+        }
+        Ok(connection)
     }
 
     /// Fails unless the server has a certificate for `host` from the CA in `ca_pem`.

@@ -119,7 +119,8 @@ fn replies_in_concurrent_pipelines_match_those_of_valkey() {
 fn compare_with_valkey(pipelines: &str, seed: u64) {
     let Some(valkey) = Valkey::start() else { return };
     let lab = TestLab::start(1);
-    let gateway = Gateway::start(&lab, &["--pipelines", pipelines]);
+    let gateway =
+        Gateway::start(&lab, &["--pipelines", pipelines, "--allow-non-atomic", "--allow-full-flush"]);
     let mut pair = Pair {
         connections: [gateway.connect(), valkey.connect()],
         used_commands: BTreeSet::new(),

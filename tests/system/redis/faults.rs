@@ -54,7 +54,7 @@ fn three_gateways_count_exactly_while_the_first_replica_is_killed() {
 #[test]
 fn without_a_majority_commands_fail_and_the_connection_stays_open() {
     let lab = TestLab::start(3);
-    let gateway = Gateway::start(&lab, &["--deadline", "1s"]);
+    let gateway = Gateway::start(&lab, &["--deadline", "1s", "--allow-non-atomic"]);
     let mut redis = gateway.connect();
     eventually("a write succeeds", || redis.run("SET k 1").to_string() == "+OK");
     lab.command("pause n2,n3").ok();

@@ -73,6 +73,22 @@ fn nodes_share_keys_and_answer_received_commands_before_they_stop() {
 }
 
 #[test]
+fn settings_allow_non_atomic_commands_and_a_full_flush() {
+    for (settings, flags, [mset, flush]) in [
+        ("", &[][..], ["-ERR", "-ERR"]),
+        ("allow_non_atomic = true", &[], ["+OK", "-ERR"]),
+        ("", &["--allow-full-flush"], ["-ERR", "+OK"]),
+    ] {
+        let place = Place::new();
+        let config = place.write("node.toml", format!("[redis]\n{settings}").as_bytes());
+        let node = RedisNode::start(&place, "n1", &[&["--config", &config], flags].concat());
+        let mut redis = node.connect();
+        redis.check("MSET a 1 b 2", mset);
+        redis.check("FLUSHDB", flush);
+    }
+}
+
+#[test]
 fn gateway_follows_a_raised_value_limit() {
     let place = Place::new();
     let config =

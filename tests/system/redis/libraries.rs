@@ -65,7 +65,9 @@ fn redis_libraries_see_no_errors_while_a_node_is_killed_or_partitioned() {
         return;
     }
     let lab = TestLab::start(3);
-    let gateways = ["concurrent", "ordered"].map(|mode| Gateway::start(&lab, &["--pipelines", mode]));
+    // Django's `set_many` is a transaction on several keys.
+    let gateways = ["concurrent", "ordered"]
+        .map(|mode| Gateway::start(&lab, &["--pipelines", mode, "--allow-non-atomic"]));
     let start = |(program, file)| Workload::start(program, file, &gateways);
     let mut workloads = Vec::from_iter(programs.into_iter().flatten().map(start));
     wait_for_a_full_round(&mut workloads, "without faults");

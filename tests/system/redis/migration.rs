@@ -101,7 +101,7 @@ fn export_selects_either_every_database_or_none() {
         let words = Vec::from_iter(ran.out.lines().filter(|line| !line.starts_with(['*', '$'])));
         (words.join(" "), ran.err.contains("--database"))
     };
-    gateway.connect().check("MSET a x b y", "+OK");
+    gateway.connect().check("SET a x; SET b y", "+OK");
     assert_eq!(export(&[]), ("SET a x SET b y".into(), false));
     gateway.connect().check("SELECT 1; SET a z", "+OK");
     assert_eq!(export(&[]), ("SELECT 0 SET a x SELECT 1 SET a z SELECT 0 SET b y".into(), true));

@@ -66,7 +66,7 @@ fn keys_without_a_quorum_fail_at_once_and_invite_a_retry_only_at_the_end_of_the_
     });
     for (mode, live) in MODES.into_iter().zip(&live) {
         // Without failing at once, no reply would arrive before the test gives up.
-        let gateway = Gateway::start(&lab, &["--pipelines", mode, "--deadline", "1h"]);
+        let gateway = Gateway::start(&lab, &["--pipelines", mode, "--deadline", "1h", "--allow-non-atomic"]);
         let commands = Vec::from_iter(dead.iter().chain([live]).map(|key| format!("INCR {key}")));
         let mut replies = run_pipeline(&gateway.url, &commands, PATIENCE).unwrap();
         assert_eq!(replies.pop().unwrap(), ":1");

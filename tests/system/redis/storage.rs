@@ -42,7 +42,7 @@ fn collections_and_look_alike_strings_survive_backup_and_restore() {
 #[test]
 fn strings_are_shared_with_native_clients_and_flushing_spares_their_leases() {
     let lab = TestLab::start(1);
-    let gateway = Gateway::start(&lab, &[]);
+    let gateway = Gateway::start(&lab, &["--allow-full-flush"]);
     let mut redis = gateway.connect();
     lab.run(&["set", "fruit", "apple"]).ok();
     redis.check("APPEND fruit s", ":6");
@@ -56,9 +56,26 @@ fn strings_are_shared_with_native_clients_and_flushing_spares_their_leases() {
 }
 
 #[test]
+fn flush_that_would_reach_other_clients_keys_is_refused() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let mut redis = gateway.connect();
+    lab.run(&["set", "customer:1", "ada"]).ok();
+    for commands in ["FLUSHDB", "FLUSHDB ASYNC", "FLUSHALL", "SELECT 1; SET k 1; FLUSHALL"] {
+        redis.check(commands, "-ERR 'flush");
+    }
+    assert!(redis.run("FLUSHALL").to_string().ends_with("--allow-full-flush"));
+    redis.check("DBSIZE", ":1");
+    redis.check("FLUSHDB", "+OK");
+    assert_eq!(lab.run(&["list"]).ok().out, "customer:1\n");
+    crate::program::eventually("the log names the option", || gateway.log().contains("--allow-full-flush"));
+}
+
+#[test]
 fn prefix_confines_listing_and_flushing() {
     let lab = TestLab::start(1);
-    let gateways = ["shop/", "blog/"].map(|prefix| Gateway::start(&lab, &["--prefix", prefix]));
+    let gateways =
+        ["shop/", "blog/"].map(|prefix| Gateway::start(&lab, &["--prefix", prefix, "--allow-non-atomic"]));
     let [mut shop, mut blog] = gateways.each_ref().map(Gateway::connect);
     blog.check("SET post 1", "+OK");
     // More than one page of a listing.
@@ -84,7 +101,7 @@ fn prefix_confines_listing_and_flushing() {
 #[test]
 fn only_a_plain_set_changes_a_map() {
     let lab = TestLab::start(1);
-    let gateway = Gateway::start(&lab, &[]);
+    let gateway = Gateway::start(&lab, &["--allow-full-flush"]);
     let mut redis = gateway.connect();
     lab.run(&["map", "put", "cart", "7"]).ok();
     for command in ["GET cart", "INCR cart", "SADD cart milk", "SET cart v NX", "DEL cart"] {

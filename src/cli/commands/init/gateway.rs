@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use starling_redis::Pipelines;
 use starling_transport::address::{METRICS_PORT, complete};
 
+use crate::args::redis::AllowArgs;
+
 #[derive(Debug, clap::Args)]
-#[group(requires = "app")]
+#[group(requires = "app", args = ["prefix", "redis_port", "pipelines", "allow_non_atomic", "allow_full_flush", "metrics"])]
 pub(super) struct GatewayOptions {
     /// The key prefix that the application is limited to [default: NAME/, or as before a revocation]
     #[arg(long)]
@@ -17,6 +19,8 @@ pub(super) struct GatewayOptions {
     /// Whether the gateway overlaps a connection's commands: ordered or concurrent [default: ordered]
     #[arg(long, value_name = "MODE")]
     pipelines: Option<Pipelines>,
+    #[command(flatten)]
+    allow: AllowArgs,
     /// Where the gateway serves its metrics, such as 0.0.0.0:7481 [default: nowhere]
     #[arg(long, value_name = "IP:PORT", value_parser = |text: &str| complete(text, METRICS_PORT).parse::<SocketAddr>())]
     metrics: Option<SocketAddr>,
@@ -38,7 +42,7 @@ impl GatewayOptions {
             ("PREFIX=", self.prefix.as_ref().map(|prefix| format!("'{prefix}'"))),
             ("REDIS=", self.redis_port.map(|port| format!("127.0.0.1:{port}"))),
             ("PIPELINES=", self.pipelines.map(|mode| mode.to_string())),
-            ("OPTIONS=", self.metrics.map(|address| format!("'--metrics={address}'"))),
+            ("OPTIONS=", self.merge_options(environment)),
         ];
         let apply = |line: &str| match given.iter().find(|(name, _)| line.starts_with(name)) {
             Some((name, Some(value))) => format!("{name}{value}\n"),
@@ -47,8 +51,26 @@ impl GatewayOptions {
         environment.lines().map(apply).collect()
     }
 
+    /// The value of `OPTIONS` with the given flags added, if there are any.
+    fn merge_options(&self, environment: &str) -> Option<String> {
+        let metrics = self.metrics.map(|address| format!("--metrics={address}"));
+        let given = Vec::from_iter(self.allow.flags().into_iter().chain(metrics.as_deref()));
+        let is_replaced = |old: &str| given.iter().any(|new| new.split('=').next() == old.split('=').next());
+        let kept = Vec::from_iter(options_in(environment).filter(|old| !is_replaced(old)));
+        (!given.is_empty()).then(|| format!("'{}'", [kept, given].concat().join(" ")))
+    }
+
     /// Whether any option other than the prefix was given.
     pub(super) fn changes_gateway(&self) -> bool {
-        self.redis_port.is_some() || self.pipelines.is_some() || self.metrics.is_some()
+        self.redis_port.is_some()
+            || self.pipelines.is_some()
+            || self.metrics.is_some()
+            || !self.allow.flags().is_empty()
     }
+}
+
+/// The words of `OPTIONS` in a `gateway.env`.
+pub(super) fn options_in(environment: &str) -> impl Iterator<Item = &str> {
+    let value = environment.lines().rev().find_map(|line| line.strip_prefix("OPTIONS="));
+    value.unwrap_or_default().trim().trim_matches(['\'', '"']).split_whitespace()
 }

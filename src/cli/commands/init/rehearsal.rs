@@ -15,6 +15,7 @@ use starling_server::signals::Signals;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bundles::{Directory, HOST_ETC, client_settings, failure, replace};
+use super::gateway::options_in;
 use super::host_list::parse_address;
 use super::layout::{App, Host, Layout};
 use super::settings;
@@ -217,6 +218,9 @@ impl<'a> Rehearsal<'a> {
         for (flag, file) in [("--ca", "ca.pem"), ("--cert", &cert), ("--key", &key), ("--tokens", "tokens")] {
             command.arg(flag).arg(etc.join(file));
         }
+        let file = etc.join("gateway.env");
+        let environment = fs::read_to_string(&file).map_err(failure("read", &file))?;
+        command.args(options_in(&environment).filter(|option| option.starts_with("--allow-")));
         Ok(command)
     }
 

@@ -19,6 +19,7 @@ use starling_lab::web;
 use starling_scenario::zones::ZoneList;
 
 use super::{CommandLine, Input, LabArgs, TemporaryDirectory};
+use crate::args::redis::AllowArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::{output, private};
 
@@ -51,6 +52,8 @@ pub(crate) struct DetachedLabArgs {
     web: Option<u16>,
     #[arg(long, default_value_t)]
     pipelines: starling_redis::Pipelines,
+    #[command(flatten)]
+    allow: AllowArgs,
     #[arg(long, default_value = "detached")]
     lifetime: Lifetime,
 }
@@ -94,6 +97,7 @@ pub(super) fn start(dir: &Path, args: &LabArgs, lifetime: Lifetime) -> Result<St
     let log = private::file().append(true).open(&log).map_err(Failure::failed)?;
     let mut command = program::command().map_err(Failure::failed)?;
     command.arg(COMMAND).arg("--dir").arg(dir).arg(format!("--pipelines={}", args.pipelines));
+    command.args(args.allow.flags());
     if let Some(nodes) = nodes {
         command.args(["--nodes", &nodes.to_string()]);
     }
@@ -185,7 +189,7 @@ impl DetachedLabArgs {
             input.end_with_standard_input(interrupted);
         }
         super::refusals(&mut lab).iter().for_each(|refusal| send(&format!("{NOTE}{refusal}")));
-        let frontend = Box::new(CommandLine { interrupted: None });
+        let frontend = Box::new(CommandLine { interrupted: None, allowed: self.allow.allowed() });
         let mut interpreter = Interpreter::new(lab, frontend, input.queue.clone(), self.pipelines);
         if let Some(listener) = listener {
             send(&format!("{PAGE}{}", interpreter.serve_web(listener).map_err(Failure::Failed)?));

@@ -66,11 +66,12 @@ fn run_in(lab: &detached::Started, args: &LabArgs, line: &OsStr, signals: &Signa
     if let (Ok(code @ 1..), Some(seed)) = (&code, args.chaos) {
         eprintln!(
             "lab: the command exited with code {code}; to rerun it under the same faults:\n  \
-             starling lab --nodes {} --replicas {}{}{} --chaos {seed} --exec {}",
+             starling lab --nodes {} --replicas {}{}{}{} --chaos {seed} --exec {}",
             nodes.len(),
             lab.record.replicas,
             args.zones.as_ref().map(|zones| format!(" --zones {zones}")).unwrap_or_default(),
             if args.pipelines == Pipelines::Concurrent { " --pipelines concurrent" } else { "" },
+            String::from_iter(args.allow.flags().into_iter().flat_map(|flag| [" ", flag])),
             shell_words::quote(&line.to_string_lossy())
         );
     }

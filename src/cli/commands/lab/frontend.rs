@@ -14,7 +14,7 @@ use starling_lab::control::ControlRequest;
 use starling_lab::interpreter::frontend::{self, Frontend, Observed, Operated, View};
 use starling_lab::process::TOKENS_FILE;
 use starling_lab::web::SeedParser;
-use starling_redis::{Address, Listener, Options, Pipelines};
+use starling_redis::{Address, Allowed, Listener, Options, Pipelines};
 use starling_scenario::snapshot::Verdict;
 use starling_text::request::Operation;
 
@@ -35,6 +35,7 @@ const TOKEN_NAME: &str = "lab";
 pub(super) struct CommandLine {
     /// Set by Ctrl-C to interrupt the current operation.
     pub(super) interrupted: Option<Arc<AtomicBool>>,
+    pub(super) allowed: Allowed,
 }
 
 impl Frontend for CommandLine {
@@ -97,6 +98,7 @@ impl Frontend for CommandLine {
         let options = Options {
             authenticator: Some(Box::new(move |token| access_of(&tokens, token))),
             pipelines,
+            allowed: self.allowed,
             ..Options::default()
         };
         let listener = Listener::bind(&Address::Tcp((Ipv4Addr::LOCALHOST, 0).into()))

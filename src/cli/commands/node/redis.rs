@@ -9,7 +9,7 @@ use async_std::channel::{Receiver, bounded};
 use futures_lite::future::{self, block_on};
 use starling_client::{Client, ConnectOptions, Credentials};
 use starling_http::tokens::Tokens;
-use starling_redis::{Address, Options, Pipelines, Port};
+use starling_redis::{Address, Allowed, Options, Pipelines, Port};
 use starling_server::NodeHandle;
 use starling_transport::latch::Latch;
 
@@ -64,6 +64,7 @@ impl RedisService {
             prefix: config.prefix.clone().into(),
             authenticator: Some(Box::new(move |token| access_of(&for_tokens.lock().tokens, token))),
             connections_max: reserve_open_files(config.connections_max),
+            allowed: Allowed { non_atomic: config.allow_non_atomic, full_flush: config.allow_full_flush },
             pipelines: if config.has_concurrent_pipelines {
                 Pipelines::Concurrent
             } else {
