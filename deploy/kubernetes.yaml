@@ -13,8 +13,6 @@ data:
     ca = "/etc/starling/ca.pem"
 
     [http]
-    # For probes and metrics. This port also serves keys without TLS, so no Service exposes it.
-    listen = "[::]:7480"
     listen_tls = "[::]:7443"
     tokens = "/etc/starling/tokens"
 
@@ -90,6 +88,8 @@ spec:
             - --name=$(POD)
             # Not the pod's DNS name: after a restart, caches return the previous pod's address for it.
             - --advertise=[$(POD_IP)]:7400
+            # Only probes and metrics. Keys are served only with TLS.
+            - --metrics=[::]:7480
             - --cert=/etc/starling/$(POD).pem
             - --key=/etc/starling/$(POD).key
           env:

@@ -30,6 +30,8 @@ pub(super) enum Carrier {
     Unix,
     Tls,
     Quic,
+    /// TCP, on an address that serves only probes and metrics.
+    Monitoring,
 }
 
 /// The permissions of a token or certificate, and the meter for its requests.

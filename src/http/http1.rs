@@ -34,10 +34,12 @@ use super::{Gateway, faults};
 /// response each. This is their maximum number, and the time limit for each.
 const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
 
+const MONITORING_CONNECTIONS_MAX: usize = 16;
+
 /// A listening socket.
 pub(super) struct Listener {
     socket: listener::Listener,
-    carrier: Carrier,
+    pub(super) carrier: Carrier,
     pub(super) url: String,
 }
 
@@ -50,22 +52,15 @@ struct Connection {
 }
 
 impl Listener {
-    pub(super) fn bind(address: SocketAddr, has_tls: bool) -> Result<Listener, String> {
-        let scheme = if has_tls { "https" } else { "http" };
-        let failed = |error| {
-            format!("cannot listen on TCP {address}: {error}; choose another address with --{scheme}")
-        };
-        let socket = listener::Listener::bind(&Address::Tcp(address)).map_err(failed)?;
-        let url = socket.address().url(scheme);
-        Ok(Listener { socket, carrier: if has_tls { Carrier::Tls } else { Carrier::Tcp }, url })
+    pub(super) fn bind(address: SocketAddr, carrier: Carrier, flag: &str) -> Result<Listener, String> {
+        let failed =
+            |error| format!("cannot listen on TCP {address}: {error}; choose another address with --{flag}");
+        Ok(Listener::new(listener::Listener::bind(&Address::Tcp(address)).map_err(failed)?, carrier))
     }
 
-    pub(super) fn plain(socket: listener::Listener) -> Listener {
-        let carrier = match socket.address() {
-            Address::Tcp(_) => Carrier::Tcp,
-            Address::Unix(_) => Carrier::Unix,
-        };
-        Listener { url: socket.address().url("http"), socket, carrier }
+    pub(super) fn new(socket: listener::Listener, carrier: Carrier) -> Listener {
+        let url = socket.address().url(if carrier == Carrier::Tls { "https" } else { "http" });
+        Listener { socket, carrier, url }
     }
 
     /// Accepts connections until the node begins to stop, and then closes the socket.
@@ -90,7 +85,11 @@ impl Listener {
                 Timer::after(Duration::from_millis(100)).await;
                 continue;
             };
-            let slot = admission.admit(source, gateway.config().http.connections_max, usize::MAX);
+            let max = match carrier {
+                Carrier::Monitoring => MONITORING_CONNECTIONS_MAX,
+                _ => gateway.config().http.connections_max,
+            };
+            let slot = admission.admit(source, max, usize::MAX);
             let is_overflow = slot.is_none();
             if let Some(slot) = slot.or_else(|| overflow.admit(source, OVERFLOW.0, usize::MAX)) {
                 let open = gateway.sockets.take(usize::MAX);
@@ -128,8 +127,8 @@ impl Connection {
         let _ = stream.get_ref().set_tcp_user_timeout(Some(BODY_TIMEOUT));
         #[cfg(not(target_os = "linux"))]
         let stream = WriteTimeout::new(stream, BODY_TIMEOUT);
-        if carrier == Carrier::Tcp {
-            return self.serve(stream, Carrier::Tcp, None).await;
+        if carrier != Carrier::Tls {
+            return self.serve(stream, carrier, None).await;
         }
         let acceptor =
             TlsAcceptor::from(tls::https_server(self.gateway.config().credentials.as_ref()?).ok()?);

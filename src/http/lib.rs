@@ -44,7 +44,7 @@ use starling_transport::Credentials;
 use starling_transport::http3::Http3Connection;
 use starling_transport::latch::Latch;
 
-use self::access::Peer;
+use self::access::{Carrier, Peer};
 use self::backend::Backend;
 use self::error::HttpError;
 use self::limits::Limiter;
@@ -78,7 +78,7 @@ pub struct Gateway {
     sockets: Limiter,
     /// Set when the node begins to stop.
     draining: Latch,
-    /// The URLs of the HTTP/1.1 listeners.
+    /// The URLs of the HTTP/1.1 listeners that serve the API.
     pub urls: Vec<String>,
     /// Where the endpoint sends HTTP/3 connections; `None` if HTTP/3 is disabled.
     pub http3: Option<Sender<Http3Connection>>,
@@ -87,9 +87,14 @@ pub struct Gateway {
 impl Gateway {
     /// Binds the TCP listeners and serves in the background until the process exits.
     pub fn start(name: Name, config: GatewayConfig) -> Result<Arc<Gateway>, String> {
-        let addresses = [(config.http.listen, false), (config.http.listen_tls, true)].into_iter();
-        let listeners =
-            addresses.filter_map(|(address, has_tls)| Some(http1::Listener::bind(address?, has_tls)));
+        let addresses = [
+            (config.http.listen, Carrier::Tcp, "http"),
+            (config.http.listen_tls, Carrier::Tls, "https"),
+            (config.http.listen_metrics, Carrier::Monitoring, "metrics"),
+        ];
+        let listeners = addresses
+            .into_iter()
+            .filter_map(|(address, carrier, flag)| Some(http1::Listener::bind(address?, carrier, flag)));
         let listeners: Vec<http1::Listener> = listeners.collect::<Result<_, _>>()?;
         let backend = Backend::Node { name, client: async_std::sync::Mutex::default() };
         Ok(Gateway::serve(listeners, backend, Namespace::default(), config))
@@ -105,7 +110,11 @@ impl Gateway {
         let gateway = Arc::new(Gateway {
             backend,
             namespace,
-            urls: listeners.iter().map(|listener| listener.url.clone()).collect(),
+            urls: listeners
+                .iter()
+                .filter(|listener| listener.carrier != Carrier::Monitoring)
+                .map(|listener| listener.url.clone())
+                .collect(),
             http3: config.http.http3.then_some(sender),
             config: Mutex::new(Arc::new(config)),
             requests: Limiter::default(),
@@ -115,7 +124,9 @@ impl Gateway {
             draining: Latch::default(),
         });
         for listener in listeners {
-            tracing::info!(url = listener.url, "listening for HTTP/1.1");
+            let what =
+                if listener.carrier == Carrier::Monitoring { "probes and metrics" } else { "HTTP/1.1" };
+            tracing::info!(url = listener.url, "listening for {what}");
             async_std::task::spawn(listener.accept(Arc::clone(&gateway)));
         }
         async_std::task::spawn(http3::accept(Arc::clone(&gateway), connections));

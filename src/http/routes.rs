@@ -158,7 +158,9 @@ pub(super) async fn respond(
     fault: &mut Option<ClientFault>,
 ) -> Response {
     let config = gateway.config();
-    let allowed = if gateway.is_open() {
+    let allowed = if peer.carrier == Carrier::Monitoring {
+        Ok(None)
+    } else if gateway.is_open() {
         refuse_web_pages(request, peer).map(|()| None)
     } else {
         check_origin(request, peer, &config)
@@ -199,6 +201,11 @@ pub(super) async fn dispatch(
     fault: Option<&mut Option<ClientFault>>,
 ) -> Result<Response, HttpError> {
     let (method, path) = (&request.head.method, request.head.uri.path());
+    let is_monitoring = peer.carrier == Carrier::Monitoring;
+    if is_monitoring && !["/metrics", "/health", "/ready"].contains(&path) {
+        let message = "this port serves only /metrics, /health and /ready";
+        return Err(HttpError::new(StatusCode::NOT_FOUND, "no_such_path", message));
+    }
     let has_method =
         |route: &&Route| method == route.method || (method == Method::HEAD && route.method == "GET");
     let Some((route, key)) =
@@ -214,8 +221,7 @@ pub(super) async fn dispatch(
     let query = &Query::parse(request.head.uri.query().unwrap_or_default(), route.parameters)?;
     let key = route.subject(key, query).map(|name| gateway.namespace.key(name));
     let is_public = route.action == Action::Metrics
-        && peer.carrier != Carrier::Quic
-        && gateway.config().http.public_metrics;
+        && (is_monitoring || (peer.carrier != Carrier::Quic && gateway.config().http.public_metrics));
     if let Some(role) = route.role.filter(|_| !is_public) {
         Caller::of(peer, request, query)?
             .authorize(role, key.as_deref(), gateway, &mut request.meter)

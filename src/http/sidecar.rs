@@ -8,14 +8,13 @@ use bytes::Bytes;
 use starling_client::Client;
 use starling_core::config::Limits;
 use starling_server::config::HttpConfig;
-use starling_transport::listener::Listener;
+use starling_transport::listener::{Address, Listener};
 
+use super::access::Carrier;
 use super::backend::Backend;
 use super::namespace::Namespace;
 use super::tokens::Tokens;
 use super::{Gateway, GatewayConfig, http1};
-
-const MONITORING_CONNECTIONS_MAX: usize = 16;
 
 /// The settings of `starling gateway --http`.
 pub struct Sidecar {
@@ -29,25 +28,27 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
-    /// The settings of `starling gateway --metrics`. No token is valid, so only the routes that need none work.
-    #[must_use]
-    pub fn for_monitoring() -> Sidecar {
-        Sidecar {
-            prefix: Bytes::new(),
-            tokens: Some((PathBuf::new(), Tokens::default())),
-            connections_max: MONITORING_CONNECTIONS_MAX,
-            deadline: Duration::ZERO,
-        }
+    /// Serves only probes and metrics, for `starling gateway --metrics`, until the process exits.
+    pub fn start_monitoring(listener: Listener, client: Client) {
+        let sidecar =
+            Sidecar { prefix: Bytes::new(), tokens: None, connections_max: 0, deadline: Duration::ZERO };
+        sidecar.serve(listener, Carrier::Monitoring, client);
     }
 
     /// Serves in the background until the gateway is [drained](Gateway::drain).
     pub fn start(self, listener: Listener, client: Client) -> Arc<Gateway> {
+        let carrier = if let Address::Unix(_) = listener.address() { Carrier::Unix } else { Carrier::Tcp };
+        self.serve(listener, carrier, client)
+    }
+
+    fn serve(self, listener: Listener, carrier: Carrier, client: Client) -> Arc<Gateway> {
         let (token_file, tokens) = self.tokens.unzip();
         let config = GatewayConfig {
             http: HttpConfig {
                 http3: false,
                 listen: None,
                 listen_tls: None,
+                listen_metrics: None,
                 tokens: token_file,
                 public_metrics: true,
                 origins: Vec::new(),
@@ -59,6 +60,11 @@ impl Sidecar {
             node: None,
         };
         let backend = Backend::Cluster { client, deadline: self.deadline };
-        Gateway::serve(vec![http1::Listener::plain(listener)], backend, Namespace::new(self.prefix), config)
+        Gateway::serve(
+            vec![http1::Listener::new(listener, carrier)],
+            backend,
+            Namespace::new(self.prefix),
+            config,
+        )
     }
 }

@@ -102,6 +102,8 @@ pub struct HttpConfig {
     pub listen: Option<SocketAddr>,
     /// The TCP address for HTTP/1.1 with TLS.
     pub listen_tls: Option<SocketAddr>,
+    /// The TCP address that serves only probes and metrics, without credentials.
+    pub listen_metrics: Option<SocketAddr>,
     /// The bearer token file.
     pub tokens: Option<PathBuf>,
     /// Whether the TCP addresses serve `/metrics` without credentials. Default: yes.

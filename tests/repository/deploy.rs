@@ -36,8 +36,20 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
     let unset: Vec<&str> = shown.lines().filter(|line| line.ends_with(": None,")).map(str::trim).collect();
     assert_eq!(
         unset,
-        ["ca", "cert", "key", "secrets", "listen", "listen_tls", "tokens", "listen", "listen_tls", "prefix"]
-            .map(|name| format!("{name}: None,"))
+        [
+            "ca",
+            "cert",
+            "key",
+            "secrets",
+            "listen",
+            "listen_tls",
+            "listen_metrics",
+            "tokens",
+            "listen",
+            "listen_tls",
+            "prefix"
+        ]
+        .map(|name| format!("{name}: None,"))
     );
     let defaults = shown.lines().filter(|line| line.contains(": Some(")).count()
         - format!("{example:#?}").lines().filter(|line| line.contains(": Some(")).count();

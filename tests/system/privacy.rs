@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 use starling::client::Authority;
 use starling::node::{Node, Options};
 
-use crate::lab::TestLab;
+use crate::deployment::{Cluster, Http};
+use crate::lab::{TestLab, poll};
 use crate::program::{PATIENCE, Place, Process, free_address, wait};
 
 fn is_private(path: &Path) -> bool {
@@ -83,4 +84,21 @@ fn only_a_node_creates_the_ca_and_status_waits_for_it() {
     assert!(!place.path("config").exists());
     let _node = place.node(&["--data", &place.text("data"), "--listen", &address]);
     assert!(waiting.0.wait().unwrap().success());
+}
+
+#[test]
+fn metrics_port_of_a_node_serves_no_keys_even_with_a_token() {
+    let cluster = Cluster::start(1, "[http]\nlisten_metrics = '127.0.0.1:0'\npublic_metrics = false");
+    let url = poll("the node logs the port", || {
+        let log = cluster.nodes[0].log();
+        Some(log.split_once("probes and metrics")?.1.split('"').nth(1)?.to_owned())
+    });
+    let (anonymous, writer) = (Http { url: url.clone(), token: None }, Http { url, ..cluster.http(0) });
+    cluster.http(0).send("PUT /v1/keys/k", &[], "v").is(200, "committed");
+    for (path, part) in [("/metrics", "starling_requests_total"), ("/health", "alive"), ("/ready", "ready")] {
+        anonymous.get(path).is(200, part);
+    }
+    for line in ["GET /v1/keys/k", "DELETE /v1/keys/k", "GET /v1/status", "POST /v1/batch"] {
+        writer.send(line, &[], "").is(404, "serves only");
+    }
 }

@@ -153,7 +153,11 @@ impl GatewayArgs {
         let redis = bind(&self.redis, "redis")?;
         let http = self.http.map(|address| bind(&address, "http")).transpose()?;
         let metrics = self.metrics.map(|address| listen(&address, "metrics")).transpose()?;
-        let metrics = metrics.map(|listener| Sidecar::for_monitoring().start(listener, client.clone()));
+        let metrics_url = metrics.map(|listener| {
+            let url = format!("{}/metrics", listener.address().url("http"));
+            Sidecar::start_monitoring(listener, client.clone());
+            url
+        });
 
         let (prefix, connections_max) = (Bytes::from(self.prefix.unwrap_or_default()), self.max_connections);
         let tokens = self.tokens.as_deref().map(Tokens::load).transpose().map_err(Failure::Failed)?;
@@ -175,8 +179,8 @@ impl GatewayArgs {
         for url in http.iter().flat_map(|http| &http.urls) {
             output::line(&format!("HTTP_URL={}", shell_words::quote(url)));
         }
-        for url in metrics.iter().flat_map(|metrics| &metrics.urls) {
-            output::line(&format!("METRICS_URL={}", shell_words::quote(&format!("{url}/metrics"))));
+        if let Some(url) = metrics_url {
+            output::line(&format!("METRICS_URL={}", shell_words::quote(&url)));
         }
         let stopping = Latch::default();
         let stop_on_signal = async {

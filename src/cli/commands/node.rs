@@ -129,6 +129,10 @@ pub(crate) struct NodeArgs {
     /// Serve HTTP/1.1 with TLS on this TCP address [file: http.listen_tls]
     #[arg(long, value_name = "HOST:PORT")]
     https: Option<String>,
+    /// Serve /metrics, /health and /ready without credentials, and no keys, on this TCP address [file:
+    /// http.listen_metrics]
+    #[arg(long, value_name = "HOST:PORT")]
+    metrics: Option<String>,
     /// Serve Redis clients without TLS on this TCP address; requires --tokens [file: redis.listen]
     #[arg(long, value_name = "HOST:PORT")]
     redis: Option<String>,
@@ -253,6 +257,7 @@ impl NodeArgs {
             http: HttpSettings {
                 listen: self.http,
                 listen_tls: self.https,
+                listen_metrics: self.metrics,
                 tokens: self.tokens,
                 ..HttpSettings::default()
             },

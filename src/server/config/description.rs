@@ -77,6 +77,7 @@ impl Settings {
         [
             ("http.listen", self.http.listen != started.http.listen),
             ("http.listen_tls", self.http.listen_tls != started.http.listen_tls),
+            ("http.listen_metrics", self.http.listen_metrics != started.http.listen_metrics),
             ("redis.listen", self.redis.listen != started.redis.listen),
             ("redis.listen_tls", self.redis.listen_tls != started.redis.listen_tls),
             ("data", self.data != started.data),

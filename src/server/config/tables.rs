@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
 use starling_store::DiskOptions;
-use starling_transport::address::{HTTP_PORT, NODE_PORT, REDIS_PORT};
+use starling_transport::address::{HTTP_PORT, METRICS_PORT, NODE_PORT, REDIS_PORT};
 
 use super::table_macros::{settings_table, tuning_table};
 use super::{ConfigError, HttpConfig, LogFormat, RedisConfig, listen_address};
@@ -125,6 +125,8 @@ settings_table! {
         listen: String,
         /// `HOST:PORT` for HTTP/1.1 with TLS.
         listen_tls: String,
+        /// `HOST:PORT` for only probes and metrics.
+        listen_metrics: String,
         /// The bearer token file.
         tokens: PathBuf,
         /// Whether the TCP addresses serve `/metrics` without credentials.
@@ -157,6 +159,10 @@ impl HttpSettings {
             listen_tls: self
                 .listen_tls
                 .map(|text| listen_address("http.listen_tls", &text, NODE_PORT))
+                .transpose()?,
+            listen_metrics: self
+                .listen_metrics
+                .map(|text| listen_address("http.listen_metrics", &text, METRICS_PORT))
                 .transpose()?,
             tokens: self.tokens,
             public_metrics: self.public_metrics.unwrap_or(true),

@@ -75,7 +75,7 @@ fn metrics_count_commands_errors_and_latency_and_their_port_serves_no_keys() {
     }
     assert!(redis.run("INFO stats").text().contains("total_commands_processed:5\r"));
     let read = ureq::get(url.replace("/metrics", "/v1/value?key=k")).call();
-    assert!(matches!(read, Err(ureq::Error::StatusCode(401))), "{read:?}");
+    assert!(matches!(read, Err(ureq::Error::StatusCode(404))), "{read:?}");
     assert!(ureq::get(url.replace("/metrics", "/ready")).call().is_ok());
 }
 

@@ -191,6 +191,7 @@ impl<'a> Rehearsal<'a> {
         let listeners = [
             ("--http", http.listen),
             ("--https", http.listen_tls),
+            ("--metrics", http.listen_metrics),
             ("--redis", redis.listen),
             ("--rediss", redis.listen_tls),
         ];
