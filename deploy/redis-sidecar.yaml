@@ -27,9 +27,9 @@ spec:
           restartPolicy: Always
           image: starling:latest
           imagePullPolicy: IfNotPresent
-          # Concurrent pipelines keep the order of a connection's commands on each key, but not across keys: wait
-          # for your writes before you unlock.
-          args: [gateway, --prefix=shop/, --pipelines=concurrent, --wait, "--metrics=[::]:7481", --log-format=json]
+          # Only the containers of this pod can reach its loopback address, so it needs no password. Do not combine
+          # --no-auth with hostNetwork.
+          args: [gateway, --prefix=shop/, --no-auth, --wait, "--metrics=[::]:7481", --log-format=json]
           ports:
             - { name: metrics, containerPort: 7481 }
           env:

@@ -48,8 +48,7 @@ pub(crate) fn clear_screen() {
 pub(crate) fn try_line(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
     let text = if out.is_terminal() { escape::controls_except_styles(text) } else { text.into() };
-    let written = out.write_all(text.as_bytes()).and_then(|()| out.write_all(b"\n"));
-    match written.and_then(|()| out.flush()) {
+    match out.write_all((text + "\n").as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => true,
         Err(error) => {
             if error.kind() != ErrorKind::BrokenPipe {

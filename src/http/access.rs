@@ -177,6 +177,10 @@ impl Caller {
                 .peer
                 .grant(config)
                 .ok_or("the client certificate has expired, is no longer trusted, or has no role: see `starling cert client`"),
+            (None, None) if matches!(gateway.backend, Backend::Cluster { .. }) => Err(
+                "authentication required: send `Authorization: Bearer TOKEN`. Unless the gateway has --tokens, the \
+                 token is in the PASSWORD_FILE that it printed when it started",
+            ),
             (None, None) => {
                 Err("authentication required: send `Authorization: Bearer TOKEN` (see `starling token`) or \
                      a client certificate")
@@ -222,9 +226,7 @@ pub(super) fn refuse_web_pages(request: &Request, peer: &Peer) -> Result<(), Htt
     }
     // Browsers cannot reach a Unix socket, and its clients send arbitrary host names.
     if peer.carrier != Carrier::Unix && !request.header("host")?.is_none_or(is_loopback) {
-        return Err(forbidden(
-            "without --tokens, the Host must be localhost or a loopback address".to_owned(),
-        ));
+        return Err(forbidden("with --no-auth, the Host must be localhost or a loopback address".to_owned()));
     }
     Ok(())
 }

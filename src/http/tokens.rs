@@ -63,6 +63,11 @@ impl From<Role> for Grant {
 pub struct Tokens(BTreeMap<String, (String, Grant)>);
 
 impl Tokens {
+    /// A set of one token.
+    pub fn only(token: &str, name: &str, grant: Grant) -> Tokens {
+        Tokens(BTreeMap::from([(sha256(token), (name.to_owned(), grant))]))
+    }
+
     /// Loads a token file. Errors never quote its contents.
     pub fn load(path: &Path) -> Result<Tokens, String> {
         let parsed = small_file::read_to_string(path)

@@ -65,6 +65,9 @@ class Lab:
 
     def start_gateway(self, cleanup, *options):
         flags = ["--lab", self.directory / "lab", "--redis", "127.0.0.1:0", "--log", "error"]
+        # Builds before 0.7.0 have none of these flags, and behave as if they were given.
+        if b"--no-auth" in self.run("gateway --help"):
+            flags += ["--no-auth", "--allow-non-atomic", "--allow-full-flush"]
         process = redis_load.spawn(cleanup, self.binary, "gateway", *flags, *options)
         return int(process.stdout.readline().rsplit(":", 1)[1])
 

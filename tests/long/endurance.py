@@ -59,7 +59,7 @@ class Cluster:
         (directory / "node.toml").write_text(SETTINGS)
         for name in NODES:
             self.start(name)
-        gateway = spawn(cleanup, *self.client("gateway --redis 127.0.0.1:0 --wait 60s --log warn"))
+        gateway = spawn(cleanup, *self.client("gateway --no-auth --redis 127.0.0.1:0 --wait 60s --log warn"))
         self.port = int(gateway.stdout.readline().rsplit(":", 1)[1])
 
     def start(self, name: str) -> None:

@@ -78,6 +78,7 @@ class Starling:
             "127.0.0.1:0",
             "--log",
             "error",
+            "--no-auth",
             "--pipelines",
             pipelines,
         ]

@@ -84,3 +84,14 @@ fn unknown_setting_error_lists_the_known_ones() {
     let error = Settings::load(&path).unwrap_err().to_string();
     assert!(error.contains("founds") && error.contains("`found`") && error.contains("node.toml"), "{error}");
 }
+
+#[test]
+fn kubernetes_manifests_serve_keys_only_with_tls_and_in_order() {
+    let read = |file| fs::read_to_string(deploy_file(file)).unwrap();
+    let (cluster, sidecar) = (read("kubernetes.yaml"), read("redis-sidecar.yaml"));
+    let settings = cluster.split_once("node.toml: |").unwrap().1.split_once("---").unwrap().0;
+    let Settings { http, redis, .. } = toml::from_str(settings).unwrap();
+    assert_eq!((http.listen, redis.listen), (None, None));
+    assert!(cluster.contains("--metrics=[::]:7480") && !cluster.contains("--http="));
+    assert!(sidecar.contains("--no-auth,") && !sidecar.contains("--pipelines"));
+}

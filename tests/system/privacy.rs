@@ -77,7 +77,7 @@ fn embedded_node_keeps_its_data_private_without_a_umask() {
 fn only_a_node_creates_the_ca_and_status_waits_for_it() {
     let (place, address) = (Place::new(), free_address().to_string());
     let mut waiting = place.command(&["status", "--wait", "2m", "--connect", &address]);
-    let mut waiting = Process(waiting.stdout(Stdio::null()).spawn().unwrap());
+    let mut waiting = Process(waiting.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     for command in [&["get", "k"][..], &["set", "k", "v"], &["status"], &["status", "--wait", "500ms"]] {
         place.run(&[command, &["--connect", &address]].concat()).failed(1, "there is no development CA");
     }

@@ -10,6 +10,7 @@ mod in_node;
 mod libraries;
 mod migration;
 mod operating;
+mod password;
 mod pipelines;
 mod resending_client;
 mod serving;
@@ -39,9 +40,11 @@ impl Gateway {
         Gateway::with_flags(&[&["--lab", lab.dir().to_str().unwrap()], flags].concat())
     }
 
+    /// Without `--tokens`, the gateway needs no password.
     fn with_flags(flags: &[&str]) -> Gateway {
         let place = Place::new();
         let mut command = place.command(&[&["gateway"], flags].concat());
+        command.args((!flags.contains(&"--tokens")).then_some("--no-auth"));
         command.stderr(File::create(place.path("log")).unwrap());
         // The long deadline keeps a busy machine from failing requests.
         for default in [["--redis", "127.0.0.1:0"], ["--deadline", "30s"]] {
