@@ -37,7 +37,8 @@ the previous one completes. With --rate, operations are scheduled at fixed times
 from the scheduled time, so it includes any wait for a free worker. Set --in-flight higher than the rate \
 multiplied by the typical latency.
 
-Every key is written once before the run. Puts replace the previous value. If concurrent puts have left \
+The keys are bench:00000000 and so on, and stay in the cluster. Each is written once before the run. \
+Puts replace the previous value. If concurrent puts have left \
 siblings, the next put of that key reads it first so that it replaces them all.
 
 Examples:
