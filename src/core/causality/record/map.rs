@@ -220,6 +220,7 @@ impl Record {
         if parts.fields.is_empty() && !items.is_empty() {
             // Next to plain values, readers would take the load's own deletion for a concurrent delete.
             parts.siblings.live.retain(|sibling| sibling.dot != put.dot);
+            parts.settle_marks();
         }
         if self.parts.fields.len() > LOADED_ENTRIES_MAX {
             return Err(Refusal::TooManyFields(LOADED_ENTRIES_MAX as u32));

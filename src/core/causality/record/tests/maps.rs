@@ -175,6 +175,14 @@ fn a_load_recreates_more_siblings_than_puts_may_add() {
 }
 
 #[test]
+fn a_late_load_of_siblings_retains_no_mark_for_its_deletion() {
+    let newer = after(&absent(), attempt_of(1 << 40, put(&[], dot_b(1), "new")));
+    let items = vec![Item { field: None, value: "old".into(), expires: None }];
+    let loaded = after(&newer, on(MapTarget::Whole(items), attempt_of(77, delete(&[], dot_a(1)))));
+    assert_eq!(crate::codec::decode(&crate::codec::encode(&loaded)), Ok(loaded));
+}
+
+#[test]
 fn expired_fields_do_not_fill_a_map() {
     let put = |map: &Record, at: u64| {
         with(edit(map, dot_a(at), &at.to_string(), Some("")), |edit| edit.expires = Some(WallTime(at + 9)))
