@@ -199,13 +199,12 @@ impl Finder<'_> {
         table.is_pairs = !table.is_csv && delimiter == b'\t' && self.options.columns.is_none();
         let Some((row, _)) = self.rows(delimiter).next() else { return Ok(table) };
         let shown = listed(row.iter());
-        let could_be_header = !row.as_slice().iter().any(u8::is_ascii_digit);
         match &self.options.columns {
             Some(Columns::Names(key, value)) => {
                 return Err(format!("no row names the columns {key:?} and {value:?}; the first is {shown}"));
             }
             Some(Columns::Positions(..)) => table.width = table.width.max(row.len()),
-            None if !table.is_pairs && (could_be_header || filled(&row) != 2) => {
+            None if !table.is_pairs => {
                 return Err(format!(
                     "{NO_HEADER}. If the first row is a header, pass two of its names as --columns KEY,VALUE; if it is \
                      a record, pass --columns 1,2. That row is {shown}"
