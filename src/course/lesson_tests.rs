@@ -57,6 +57,8 @@ fn hash_tree_is_searched_in_three_levels() {
     let descent =
         "compare 1, differs 16, compare 1, differs 32, compare 1, differs 32, compare 1, differs 1, offer ";
     assert!(walk(5).starts_with(descent), "{}", walk(5));
+    let swapped = messages(&replay, 5).filter(|message| message.purpose == Purpose::Repair);
+    assert_eq!(Vec::from_iter(swapped.map(|message| &message.from)), ["n2", "n1"]);
 }
 
 #[test]

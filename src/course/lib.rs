@@ -19,9 +19,10 @@ mod tour;
 pub mod wasm;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use starling_sim::Options;
-use starling_sim::replay::{Progress, ReplayOptions};
+use starling_sim::replay::ReplayOptions;
 use starling_text::to_line;
 
 /// Handles a call from the page, and returns JSON. A `name` that ends in `+gossip` also records heartbeats and
@@ -37,10 +38,10 @@ pub fn call(
     name: &str,
     text: &str,
     parse_seed: impl FnOnce(&str) -> Result<Options, String>,
-    progress: Arc<Progress>,
+    is_cancelled: Arc<AtomicBool>,
 ) -> Result<String, String> {
     let kind = name.strip_suffix("+gossip");
-    let options = ReplayOptions { progress, follows_gossip: kind.is_some() };
+    let options = ReplayOptions { is_cancelled, follows_gossip: kind.is_some() };
     let run = match kind.unwrap_or(name) {
         "catalog" => return Ok(to_line(&catalog::catalog())),
         "scenario" => simulation::scenario(text, options),

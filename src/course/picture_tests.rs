@@ -7,6 +7,7 @@ use starling_sim::replay::ReplayOptions;
 
 use crate::catalog::{LESSONS, SCENARIOS};
 use crate::simulation::{self, Run};
+use crate::tour::Tour;
 
 /// A statement about a node that the picture can confirm.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,7 +16,12 @@ enum Claim<'a> {
     Holds(&'a str, Vec<&'a str>),
     /// The node has these values, and perhaps others.
     Has(&'a str, Vec<&'a str>),
+    /// No other node has these values.
+    Only(Vec<&'a str>, Vec<&'a str>),
+    HoldsTombstone(&'a str),
     IsDown(&'a str),
+    /// A clause with "hold" that this test cannot read. Lessons must have none.
+    Unclear(&'a str),
 }
 
 /// Finds statements such as "n1 and n3 hold apple and bread" or "n4 is down". `values` are the tour's values.
@@ -31,13 +37,29 @@ fn claims<'a>(sentence: &'a str, values: &BTreeSet<&str>) -> Vec<Claim<'a>> {
             let nodes = words[..at].iter().copied().rev().take_while(is_node);
             let held =
                 Vec::from_iter(words[at + 1..].iter().copied().take_while(|word| values.contains(word)));
+            let is_about_nodes = nodes.clone().next().is_some();
             match *verb {
+                "hold" | "holds" if !is_about_nodes => claims.push(Claim::Unclear(clause)),
+                "hold" | "holds" if words.get(at + 1) == Some(&"nothing") => {
+                    claims.extend(nodes.map(|node| Claim::Holds(node, Vec::new())));
+                }
+                "hold" | "holds" if words[at + 1..].starts_with(&["a", "tombstone"]) => {
+                    claims.extend(nodes.map(Claim::HoldsTombstone));
+                }
                 "has" | "have" if !held.is_empty() => {
                     claims.extend(nodes.map(|node| Claim::Has(node, held.clone())))
                 }
                 "hold" | "holds" if !held.is_empty() => {
+                    if words[..at]
+                        .iter()
+                        .rfind(|word| !is_node(word))
+                        .is_some_and(|word| word.eq_ignore_ascii_case("only"))
+                    {
+                        claims.push(Claim::Only(nodes.clone().collect(), held.clone()));
+                    }
                     claims.extend(nodes.map(|node| Claim::Holds(node, held.clone())));
                 }
+                "hold" | "holds" => claims.push(Claim::Unclear(clause)),
                 "is" | "are" if words.get(at + 1) == Some(&"down") => claims.extend(nodes.map(Claim::IsDown)),
                 _ => {}
             }
@@ -57,7 +79,7 @@ fn shown<'a>(snapshot: &'a Snapshot, key: &str, node: Option<&str>) -> BTreeSet<
 
 /// Returns the number of statements that were checked, and describes those that the picture contradicts.
 fn check(Run { tour, replay, .. }: &Run) -> (usize, Vec<String>) {
-    let steps = &tour.as_ref().unwrap().steps;
+    let Tour { steps, takeaway, .. } = tour.as_ref().unwrap();
     let written = |operation: Option<usize>| {
         replay.operations[operation?].operation.request.trim_start_matches("map ").strip_prefix("put ")
     };
@@ -68,6 +90,8 @@ fn check(Run { tour, replay, .. }: &Run) -> (usize, Vec<String>) {
     for (step, span) in steps.iter().zip(&replay.steps) {
         key = step.key.as_deref().unwrap_or(key);
         let snapshot = &replay.frames[span.frame].snapshot;
+        let copies = || snapshot.keys.iter().filter(|shown| shown.name == key).flat_map(|key| &key.held);
+        let has_tombstone = |node: &str| copies().any(|(name, held)| name == node && held.has_tombstone());
         let mut verify = |holds: bool, what: String| {
             checked += 1;
             contradicted.extend((!holds).then(|| format!("`{}`: {what}", step.source)));
@@ -76,7 +100,16 @@ fn check(Run { tour, replay, .. }: &Run) -> (usize, Vec<String>) {
             let holds = match &claim {
                 Claim::Holds(node, values) => {
                     shown(snapshot, key, Some(node)) == values.iter().copied().collect()
+                        && (!values.is_empty() || !has_tombstone(node))
                 }
+                Claim::Only(nodes, values) => copies()
+                    .filter(|(node, _)| !nodes.contains(&node.as_str()))
+                    .all(|(_, held)| !held.values().any(|value| values.contains(&value))),
+                Claim::HoldsTombstone(node) => {
+                    has_tombstone(node) && shown(snapshot, key, Some(node)).is_empty()
+                }
+                Claim::Unclear(_) if takeaway.is_none() => continue,
+                Claim::Unclear(_) => false,
                 Claim::Has(node, values) => {
                     values.iter().all(|value| shown(snapshot, key, Some(node)).contains(value))
                 }
@@ -124,4 +157,13 @@ fn wrong_sentence_is_found() {
     let script = "nodes 3\n\n# n1 and n2 hold apple.\nat 1s put k milk\n# n3 is down.\nthen put k apple";
     let (checked, contradicted) = check(&simulation::scenario(script, ReplayOptions::default()).unwrap());
     assert_eq!((checked, contradicted.len()), (3, 3), "{contradicted:?}");
+}
+
+#[test]
+fn wrong_and_unclear_sentences_about_copies_are_found() {
+    let script = "# Title\n# Takeaway: None.\n\nnodes 2\n\n\
+                  # n1 holds nothing. n2 holds a tombstone. Only n1 holds milk. Both hold it.\nat 1s put k milk w=all\n\
+                  # n1 holds nothing.\nthen delete k w=all";
+    let (checked, contradicted) = check(&simulation::scenario(script, ReplayOptions::default()).unwrap());
+    assert_eq!((checked, contradicted.len()), (7, 5), "{contradicted:?}");
 }

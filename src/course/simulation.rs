@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use starling_scenario::Scenario;
+use starling_scenario::command::Command;
+use starling_scenario::script::{Step, StepAction};
 use starling_sim::replay::{Replay, ReplayOptions};
 use starling_sim::{Options, Recording};
 
@@ -49,13 +51,24 @@ pub(crate) fn branch(text: &str, replay_options: ReplayOptions) -> Result<Run, S
 }
 
 fn play(text: &str, pause: Duration, replay_options: ReplayOptions) -> Result<Run, String> {
-    check_limit(text.lines().count(), LINES_MAX, "lines")?;
+    let in_line = |line: usize, error| format!("line {line}: {error}");
+    check_limit(text.lines().count(), LINES_MAX, "lines").map_err(|error| in_line(LINES_MAX + 1, error))?;
     let scenario = Scenario::parse(text).map_err(|error| error.to_string())?;
-    check_limit(scenario.names().len(), NODES_MAX, "nodes")?;
+    check_limit(scenario.names().len(), NODES_MAX, "nodes")
+        .map_err(|error| in_line(last_new_node(text, &scenario), error))?;
     let tour = Tour::of(text, &scenario);
     tour.check()?;
     let replay = Replay::of_scenario(&scenario, SEED, pause, replay_options)?;
     Ok(Run { tour: Some(tour), command: None, replay })
+}
+
+/// The line that brings in the scenario's last node.
+fn last_new_node(text: &str, scenario: &Scenario) -> usize {
+    let adds =
+        |step: &&Step| matches!(step.action, StepAction::Command(Command::Add(..) | Command::Replace(..)));
+    let header =
+        || text.lines().position(|line| line.to_lowercase().split_whitespace().next() == Some("nodes"));
+    scenario.steps.iter().rfind(adds).map_or_else(|| header().unwrap_or(0) + 1, |step| step.line)
 }
 
 /// Runs a seed and watches `key`. If that is empty, watches the key of `--trace key=KEY`.
@@ -94,6 +107,21 @@ fn check_limit(count: usize, max: usize, what: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_error_in_a_file_names_its_line() {
+        for (text, line) in [
+            ("# Title\nnodes 40\nthen heal", 2),
+            ("nodes 30\nthen add\nthen heal", 2),
+            ("nodes 2\nzones a,b,c\n\nthen heal", 2),
+            ("nodes 4\nzones a,b\nreplicas 2\nkey k owned by n1,n3\nthen get k", 4),
+            ("# Title\n\n# Choose: W?\n# (w=one) 1\n# (w=all) 3\nthen put k v", 6),
+            (&"then heal\n".repeat(LINES_MAX + 5), LINES_MAX + 1),
+        ] {
+            let error = scenario(text, ReplayOptions::default()).err().unwrap();
+            assert_eq!(error.split([':', ',']).next(), Some(&*format!("line {line}")), "{error}");
+        }
+    }
 
     #[test]
     fn small_seeds_run_and_large_ones_are_refused() {

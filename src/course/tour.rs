@@ -54,6 +54,8 @@ pub(crate) struct TourStep {
     panel: Option<String>,
     /// The parts of the page that are shown from this step on.
     pub(crate) reveals: Vec<String>,
+    #[serde(skip)]
+    line: usize,
     /// The step's source line.
     pub(crate) source: String,
     /// The source line without its time and comment.
@@ -96,6 +98,7 @@ impl Tour {
                 lines[top.len()..step.line - 1].iter().copied().rev().map_while(comment).collect();
             above.reverse();
             TourStep {
+                line: step.line,
                 source: lines[step.line - 1].to_owned(),
                 command: step.text.clone(),
                 key: step.action.key().map(str::to_owned),
@@ -121,12 +124,12 @@ impl Tour {
 
     /// Checks that the page can apply every option that a question offers.
     pub(crate) fn check(&self) -> Result<(), String> {
-        for TourStep { question, command, .. } in &self.steps {
+        for TourStep { question, command, line, .. } in &self.steps {
             let Some(Question { options, choices, .. }) = question else { continue };
             let has_one = command.split_whitespace().any(|word| options.iter().any(|option| option == word));
             if !options.is_empty() && (!has_one || options.len() != choices.len()) {
                 return Err(format!(
-                    "each choice above `{command}` needs an option, such as (w=one), and the step must use one of them"
+                    "line {line}: each choice above `{command}` needs an option, such as (w=one), and the step must use one of them"
                 ));
             }
         }

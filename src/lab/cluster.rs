@@ -7,7 +7,7 @@ mod faults;
 pub mod layout;
 mod members;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_client::{Client, ConnectOptions};
+use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Health, RingRequest, Status, Topology};
 use starling_scenario::link_faults::LinkFaults;
@@ -57,6 +58,9 @@ pub struct Lab {
     /// The pending membership change, which is resent until it completes.
     wanted: RingRequest,
     waits_for_changes: bool,
+    /// The IDs that a scenario has chosen for the nodes that it adds.
+    ids: VecDeque<NodeId>,
+    new_node: Option<NodeId>,
     // Declared after `nodes`, so that it is dropped after them.
     supervisor: Supervisor,
     interrupted: Arc<AtomicBool>,
@@ -142,6 +146,8 @@ impl Lab {
             clients,
             wanted: RingRequest::QUESTION,
             waits_for_changes: true,
+            ids: VecDeque::new(),
+            new_node: None,
             supervisor: Supervisor::start()?,
             interrupted,
             _lock: lock,

@@ -13,12 +13,9 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Instant;
 
-use bytes::Bytes;
 use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_client::{Client, Topology};
-use starling_core::causality::Record;
-use starling_core::ring::slot::Slot;
 use starling_core::wire::count::Count;
 use starling_scenario::command::{Command, node};
 use starling_scenario::snapshot::Verdict;
@@ -28,8 +25,7 @@ use starling_text::verbs::Verb;
 use starling_text::words::{self, without_prompt};
 use starling_text::{self as text, to_line};
 
-use self::explain::Vectors;
-use self::frontend::{Frontend, Observed, Operated, Session, View};
+use self::frontend::{Frontend, Session, View};
 pub use self::help::command_names;
 use crate::cluster::Lab;
 use crate::cluster::client_faults::command::Rule;
@@ -39,6 +35,7 @@ use crate::events::{Origin, Queue};
 use crate::journal::Journal;
 use crate::load::Load;
 use crate::monitor::Monitor;
+use crate::process::State;
 use crate::transcript::{Event, Transcript};
 use crate::{program, web};
 
@@ -59,7 +56,6 @@ pub struct Interpreter {
     /// Like `contexts`, for commands from the web page.
     web_contexts: ShownContexts,
     journal: Journal,
-    vectors: Vectors,
     transcript: Transcript,
     /// Where the web page sends its commands.
     queue: Queue,
@@ -92,7 +88,6 @@ impl Interpreter {
         let has_data = running.iter().any(|(_, status)| status.count(Count::Keys) > Some(0));
         let topology = lab.topology_of(running.first().map_or("n1", |(name, _)| name));
         Interpreter {
-            vectors: Vectors::default(),
             transcript: Transcript::new(topology, lab.zones(), has_data),
             lab,
             frontend,
@@ -248,7 +243,7 @@ impl Interpreter {
                 return said(&self.gateways.describe(&self.lab, &*self.frontend, rest.last().copied())?);
             }
             ("rolling-restart", []) => {
-                self.vectors.learn_actors(&mut self.lab, &names);
+                self.learn_actors(&names);
                 return said(&rolling_restart::run(&mut self.lab, &*self.frontend)?);
             }
             ("exit" | "quit", []) => return self.command(Command::Stop, &["stop".to_owned()], request),
@@ -292,10 +287,13 @@ impl Interpreter {
                 vec!["stopped the lab".to_owned()]
             }
             _ => {
-                let (began, result) = (Instant::now(), self.execute(&command));
-                let event = match &result {
-                    Ok(said) => Event::Command(said.join("\n")),
-                    Err(error) => Event::LeftOut(format!("it failed: {error}")),
+                let (began, step) = (Instant::now(), self.as_step(&command, words));
+                let result = self.execute(&command);
+                let new_node = self.lab.take_new_node();
+                let event = match (&result, step) {
+                    (Ok(said), Some(step)) => Event::Command { step, printed: said.join("\n"), new_node },
+                    (Ok(_), None) => Event::LeftOut("it had no effect".to_owned()),
+                    (Err(error), _) => Event::LeftOut(format!("it failed: {error}")),
                 };
                 self.transcript.record(&words.join(" "), began, event);
                 result?
@@ -304,12 +302,23 @@ impl Interpreter {
         Ok(done(verb, &said, request))
     }
 
+    /// A command as the step of a scenario. The prompt skips nodes that are not running, but a scenario would fail.
+    fn as_step(&mut self, command: &Command, words: &[String]) -> Option<String> {
+        let (Command::Kill(nodes) | Command::Pause(nodes)) = command else { return Some(words.join(" ")) };
+        let is_affected = |node: &&String| match self.lab.state_of(node) {
+            State::Paused { .. } => matches!(command, Command::Kill(_)),
+            state => state.is_running(),
+        };
+        let nodes = Vec::from_iter(nodes.iter().filter(is_affected).cloned());
+        (!nodes.is_empty()).then(|| format!("{} {}", words[0], nodes.join(",")))
+    }
+
     fn execute(&mut self, command: &Command) -> Result<Vec<String>, String> {
         use Command::{Kill, Leave, Pause, Restart, Restore, Wipe};
         if let Kill(nodes) | Leave(nodes) | Pause(nodes) | Restart(nodes) | Restore(nodes) | Wipe(nodes) =
             command
         {
-            self.vectors.learn_actors(&mut self.lab, nodes);
+            self.learn_actors(nodes);
         }
         let addresses = self.lab.record().addresses();
         let mut said = self.lab.execute(command)?;
@@ -390,7 +399,7 @@ impl Interpreter {
                 clients::run(self.session()?, &journal, operation.clone(), request, origin == Origin::Person)
             }
         };
-        answer.dot.into_iter().for_each(|dot| self.vectors.learn_write(&operation.key, dot));
+        answer.dot.into_iter().for_each(|dot| journal.dots().learn_write(&operation.key, dot));
         match origin {
             Origin::OtherProcess => {}
             Origin::WebPage => self.web_contexts.remember(&operation.key, answer.context.clone()),
@@ -403,27 +412,6 @@ impl Interpreter {
             Event::Request(operation.into(), answer.into()),
         );
         Ok(outcome)
-    }
-
-    fn explain(&mut self, key: &Bytes, request: &ControlRequest) -> Result<Operated, String> {
-        let client = self.client()?;
-        // The ring may have changed since the client's last refresh.
-        let _ = block_on(client.topology());
-        let records = self.vectors.records(&mut self.lab, &client, key);
-        let mut parts = vec![format!("{}: slot {}", text::shown(key, request.base64), Slot::of_key(key))];
-        parts.extend(
-            records.iter().map(|(node, record)| {
-                format!("{node} {}", self.vectors.describe(key, record, request.base64))
-            }),
-        );
-        if records.iter().any(|(_, record)| record.iter().flatten().any(Record::is_tombstone))
-            && let Some(status) = block_on(client.explain(key)).ok().and_then(|explained| explained.reaping)
-        {
-            parts.push(self.frontend.render(View::GcStatus(status, client), request)?);
-        }
-        let out = parts.join(if request.is_interactive { "\n  " } else { "; " });
-        let (line, verdict, observed) = (parts.join("; "), Verdict::Ok, Observed::Other);
-        Ok(Operated { out, line, verdict, observed, context: None, dot: None, only_replica: None })
     }
 }
 

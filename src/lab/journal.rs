@@ -1,4 +1,5 @@
-//! The operations that were run as lab commands, and the contexts of their named clients (`as alice`).
+//! The operations that were run as lab commands, the contexts of their named clients (`as alice`), and the numbers
+//! of the writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use starling_core::causality::ContextToken;
 use starling_core::wire::tap::Purpose;
-use starling_scenario::snapshot::{Message, Operation, OperationEnding, Verdict};
+use starling_scenario::snapshot::{DotNames, Message, Operation, OperationEnding, Verdict};
 
 /// The number of operations to keep for the page's timeline.
 const OPERATIONS_MAX: usize = 200;
@@ -17,7 +18,10 @@ const TEXT_CHARS_MAX: usize = 300;
 
 /// A handle to the journal. Commands write to it, one at a time, and the web page reads it.
 #[derive(Clone, Debug, Default)]
-pub struct Journal(Arc<Mutex<Entries>>);
+pub struct Journal {
+    entries: Arc<Mutex<Entries>>,
+    dots: Arc<Mutex<DotNames>>,
+}
 
 #[derive(Debug, Default)]
 struct Entries {
@@ -113,8 +117,13 @@ impl Journal {
         }
     }
 
+    /// The names and numbers that both the page and `explain` show.
+    pub fn dots(&self) -> MutexGuard<'_, DotNames> {
+        self.dots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -14,7 +14,7 @@ use starling_core::ring::version::VersionedRing;
 use starling_core::wire::client::{LocalRecord, RingRequest, Status, Topology};
 use starling_core::wire::count::Count;
 use starling_scenario::snapshot::{
-    self, ActorNames, FaultyLink, Held, KeySnapshot, Message, NodeSnapshot, Placement, ProcessState, Rings,
+    self, FaultyLink, Held, KeySnapshot, Message, NodeSnapshot, Placement, ProcessState, Rings,
     ShownOperation, Snapshot,
 };
 
@@ -26,7 +26,7 @@ use super::process::State;
 /// A node that takes longer than this is shown as unresponsive.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(1_500);
 
-/// Connections to a lab's nodes, and the ring versions and actor IDs that those nodes have reported.
+/// Connections to a lab's nodes, and the ring versions that those nodes have reported.
 #[derive(Debug)]
 pub struct Monitor {
     layout: SharedLayout,
@@ -34,7 +34,6 @@ pub struct Monitor {
     /// Keyed by PID, so that a restarted node gets a new connection immediately.
     clients: BTreeMap<u32, Client>,
     rings: Rings,
-    actors: ActorNames,
     messages: Messages,
     journal: Journal,
 }
@@ -69,7 +68,6 @@ impl Monitor {
             options,
             clients: BTreeMap::new(),
             rings: Rings::default(),
-            actors: ActorNames::default(),
             messages: Messages::default(),
             journal,
         }
@@ -86,11 +84,13 @@ impl Monitor {
     pub async fn observe(&mut self, key: &str, gossip: bool) -> Observation {
         let layout = self.layout.get();
         self.messages.follow(&layout.sockets, key, gossip);
-        let snapshot = self.snapshot(&layout, key).await;
+        let mut snapshot = self.snapshot(&layout, key).await;
         let mut messages = self.messages.recent();
         self.journal.name_clients(&mut messages);
         let operations = self.journal.operations(key).into_iter();
-        let operations = operations.map(|operation| ShownOperation::of(operation, &self.actors)).collect();
+        let mut dots = self.journal.dots();
+        let mut operations = Vec::from_iter(operations.map(|operation| ShownOperation::of(operation, &dots)));
+        dots.number_writes(&mut snapshot.keys, &mut operations);
         Observation { at_us: journal::now_us(), snapshot, messages, operations }
     }
 
@@ -171,14 +171,14 @@ impl Monitor {
             self.rings.update(ring, answers.topology.replicas);
         }
         if let Ok(local) = &answers.record {
-            self.actors.learn(local.actor, name);
+            self.journal.dots().learn_actor(local.actor, name);
         }
     }
 
     fn held(&self, answers: &Answers) -> Result<Held, String> {
         let Some(encoded) = answers.record.clone()?.record else { return Ok(Held::default()) };
         let record = codec::decode(&encoded).map_err(|error| error.to_string())?;
-        Ok(Held::of(&record, &self.actors, |value| String::from_utf8_lossy(value).into_owned()))
+        Ok(Held::of(&record, &self.journal.dots(), |value| String::from_utf8_lossy(value).into_owned()))
     }
 }
 

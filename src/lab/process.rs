@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use starling_core::id::NodeId;
 use starling_transport::reservation::{RESERVED_PORT_VARIABLE, ReservedPort};
 
 use super::program;
@@ -21,6 +22,9 @@ use super::supervisor::{Identity, Supervisor};
 
 /// The environment variable that names the file with the offset of a lab node's wall clock.
 pub const CLOCK_FILE_VARIABLE: &str = "STARLING_LAB_CLOCK_FILE";
+
+/// The environment variable with the ID that a new lab node must use, in decimal.
+pub const NODE_ID_VARIABLE: &str = "STARLING_LAB_NODE_ID";
 
 /// How long a node gets to shut down gracefully before it is killed.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
@@ -65,6 +69,8 @@ impl State {
 pub struct NodeProcess {
     /// The node's name, such as `n1`.
     pub name: String,
+    /// The ID that a scenario has chosen. It applies to the next start, if the node is new.
+    pub(super) chosen_id: Option<NodeId>,
     directory: PathBuf,
     running: Option<Running>,
     paused: bool,
@@ -92,6 +98,7 @@ impl NodeProcess {
         let kept = former.and_then(|address| ReservedPort::udp(address.port()).ok());
         Ok(NodeProcess {
             name: name.to_owned(),
+            chosen_id: None,
             directory: dir.join(name),
             running: None,
             paused: false,
@@ -254,6 +261,7 @@ impl NodeProcess {
             .env(variable, config_dir)
             .env(RESERVED_PORT_VARIABLE, "1")
             .env(CLOCK_FILE_VARIABLE, self.clock_file())
+            .envs(self.chosen_id.take().map(|id| (NODE_ID_VARIABLE, id.0.to_string())))
             .stdin(OwnedFd::from(stdin))
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)

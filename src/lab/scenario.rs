@@ -9,6 +9,7 @@ use starling_client::Client;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Code, Problem};
 use starling_scenario::command::{Command, WAIT_DEFAULT};
+use starling_scenario::explain::Replica;
 use starling_scenario::requests::Requests;
 use starling_scenario::script::SimFault;
 use starling_scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
@@ -89,6 +90,10 @@ impl ScenarioTarget for LabTarget<'_> {
 
     fn replicas_of(&mut self, key: &[u8]) -> Vec<NodeId> {
         self.client.owners(key)
+    }
+
+    fn holders_of(&mut self, key: &[u8]) -> Vec<Replica> {
+        self.lab.holders_of(key).unwrap_or_default()
     }
 
     fn name(&mut self, node: NodeId) -> String {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use starling_core::id::NodeId;
 use starling_core::ring::view::RingView;
 use starling_core::wire::client::Topology;
 use starling_scenario::zones::Zones;
@@ -32,7 +33,9 @@ pub(crate) struct Transcript {
 
 struct Start {
     view: RingView,
-    names: BTreeMap<starling_core::id::NodeId, String>,
+    names: BTreeMap<NodeId, String>,
+    /// The IDs that give n1, n2 and so on their places in the ring.
+    ids: Vec<NodeId>,
     /// The lines of a scenario that describe the nodes.
     header: Vec<String>,
     has_data: bool,
@@ -47,8 +50,14 @@ struct Entry {
 }
 
 pub(crate) enum Event {
-    /// A fault or a ring change, and what it printed.
-    Command(String),
+    /// A fault or a ring change.
+    Command {
+        /// The command in a scenario.
+        step: String,
+        printed: String,
+        /// The node that it started.
+        new_node: Option<NodeId>,
+    },
     Request(Box<Operation>, Box<Operated>),
     /// Something that a scenario cannot repeat, and why.
     LeftOut(String),
@@ -108,7 +117,9 @@ impl Transcript {
         for Entry { pause, took, line, event } in &self.entries {
             let mut step = Step { pause: *pause, took: *took, typed: line.clone(), ..Step::default() };
             match event {
-                Event::Command(printed) => (step.text, step.printed) = (line.clone(), one_line(printed)),
+                Event::Command { step: text, printed, new_node } => {
+                    (step.text, step.printed, step.new_node) = (text.clone(), one_line(printed), *new_node);
+                }
                 Event::Request(operation, result) => {
                     requests.translate(operation, result, &mut step, &mut steps)
                 }
@@ -124,17 +135,19 @@ impl Start {
     fn new(topology: &Topology, zones: &Zones, has_data: bool) -> Result<Start, String> {
         let entries = || topology.members.iter().map(|member| &member.entry);
         let names = BTreeMap::from_iter(entries().map(|entry| (entry.id, entry.name.to_string())));
-        let is_named = |number| names.values().any(|name| *name == format!("n{number}"));
-        if !(1..=names.len()).all(is_named) {
+        let id = |number| {
+            Some(NodeId(entries().find(|entry| entry.name.as_str() == format!("n{number}"))?.place.0))
+        };
+        let Some(ids) = (1..=names.len()).map(id).collect() else {
             return Err("a scenario starts with the nodes n1, n2 and so on, but this lab did not".to_owned());
-        }
+        };
         let view =
             topology.cluster.and_then(|cluster| RingView::build(cluster, topology.replicas, entries()));
         let mut header = vec![format!("nodes {}", names.len()), format!("replicas {}", topology.replicas)];
         let first_nodes = (1..=zones.names().len()).filter_map(|number| zones.of(&format!("n{number}")));
         let zones = Vec::from_iter(first_nodes.map(ToString::to_string));
         header.extend((!zones.is_empty()).then(|| format!("zones {}", zones.join(","))));
-        Ok(Start { view: view.ok_or("the cluster had no ring at the start")?, names, header, has_data })
+        Ok(Start { view: view.ok_or("the cluster had no ring at the start")?, names, ids, header, has_data })
     }
 }
 

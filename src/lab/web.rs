@@ -97,6 +97,8 @@ impl Server {
             async_std::task::spawn(async move {
                 let service = hyper::service::service_fn(|request| Arc::clone(&server).respond(request));
                 let mut http = http1::Builder::new();
+                // The idle connections of a few browsers must not keep the others waiting.
+                http.keep_alive(closed.len() <= CONNECTIONS_MAX / 2);
                 http.timer(SmolTimer::new()).header_read_timeout(READ_TIMEOUT);
                 // An error affects only this client.
                 let _ = http.serve_connection(FuturesIo::new(stream), service).await;

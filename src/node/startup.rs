@@ -98,7 +98,18 @@ impl Startup {
         let ServerConfig { node, listen, names, data, disk, faults, recover, .. } = self.config.clone();
         let (credentials, recovery) =
             (self.credentials.clone(), if recover { Recovery::Wanted } else { Recovery::Off });
-        ServerOptions { node, listen, names, data, disk, credentials, faults, http3: None, recovery }
+        ServerOptions {
+            node,
+            listen,
+            names,
+            data,
+            disk,
+            credentials,
+            faults,
+            http3: None,
+            recovery,
+            chosen_id: None,
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use starling_core::wire::insert::Insertion;
 
 use super::command::Command;
 use super::expectation::StepResult;
-use super::script::{ClientOperation, ClientRequest, ContextSource, Scenario, Step, StepAction};
+use super::script::{ClientOperation, ClientRequest, ContextSource, KeyReplicas, Scenario, Step, StepAction};
 use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest, names};
 
 /// The maximum number of keys to try when searching for one with the requested replicas. With five nodes, one
@@ -83,7 +83,7 @@ impl Clients {
         let mut keys = BTreeMap::new();
         for key_name in scenario.used_keys() {
             let key = match scenario.keys.iter().find(|owned| owned.key == key_name) {
-                Some(owned) => key_with_replicas(key_name, &owned.replicas, target)?,
+                Some(owned) => key_with_replicas(owned, target)?,
                 None => Bytes::copy_from_slice(key_name.as_bytes()),
             };
             keys.insert(key_name.to_owned(), key);
@@ -94,7 +94,7 @@ impl Clients {
             _ => None,
         });
         let wiped: BTreeSet<&String> = wiped.flatten().collect();
-        let mut history = History {
+        let history = History {
             replicas: scenario.replica_count(),
             replicas_change: scenario.changes_ring(),
             retries_are_exact: !scenario.steps.iter().any(jumps),
@@ -104,9 +104,6 @@ impl Clients {
                 .collect(),
             ..History::default()
         };
-        scenario
-            .replicas_by_step()
-            .for_each(|replicas| history.set_replica_count(Moment::default(), replicas));
         let (clients, values, pending) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let unchecked =
             scenario.unchecked_keys().iter().filter_map(|name| keys.get(*name).cloned()).collect();
@@ -130,8 +127,8 @@ impl Clients {
     }
 
     /// Every key name with its actual key.
-    pub(super) fn keys(&self) -> Vec<(String, Bytes)> {
-        self.keys.iter().map(|(key_name, key)| (key_name.clone(), key.clone())).collect()
+    pub(super) fn keys(&self) -> &BTreeMap<String, Bytes> {
+        &self.keys
     }
 
     /// The context that a step's client holds for the step's key.
@@ -546,8 +543,7 @@ impl Clients {
 
 /// Finds a key whose replicas are these nodes, in this order.
 fn key_with_replicas(
-    key_name: &str,
-    replicas: &[String],
+    KeyReplicas { line, key: key_name, replicas }: &KeyReplicas,
     target: &mut dyn ScenarioTarget,
 ) -> Result<Bytes, String> {
     for number in 1..=CANDIDATES_MAX {
@@ -559,7 +555,10 @@ fn key_with_replicas(
             return Ok(Bytes::from(candidate));
         }
     }
-    Err(format!("cannot find a key for {key_name} whose replicas are {}, in this order", replicas.join(", ")))
+    Err(format!(
+        "line {line}: cannot find a key for {key_name} whose replicas are {}, in this order",
+        replicas.join(", ")
+    ))
 }
 
 fn name_of(problem: &Problem) -> &'static str {

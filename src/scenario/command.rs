@@ -20,6 +20,7 @@
 use std::time::Duration;
 
 use starling_core::ring::Zone;
+use starling_core::ring::edit::RingEdit;
 use starling_core::ring::replicas::Replicas;
 use starling_core::units::{self, Bare, Kind};
 
@@ -420,6 +421,17 @@ pub fn replicas(text: &str) -> Result<Replicas, String> {
 pub fn node(name: &str, nodes: &[String]) -> Result<String, String> {
     let found = nodes.iter().find(|node| node.eq_ignore_ascii_case(name)).cloned();
     found.ok_or_else(|| format!("there is no node {name:?}; the nodes are {}", nodes.join(", ")))
+}
+
+/// Adds edits to those that earlier commands have requested. It drops the earlier edits that they undo, because no
+/// ring could reflect both, and `wait` would never end.
+pub fn queue_edits(wanted: &mut Vec<RingEdit>, edits: Vec<RingEdit>) {
+    let undoes = |edit: &RingEdit, earlier: &RingEdit| match earlier {
+        RingEdit::Add { node } => edit.leaving() == Some(*node),
+        _ => earlier.sets_replicas() && edit.sets_replicas(),
+    };
+    wanted.retain(|earlier| !edits.iter().any(|edit| undoes(edit, earlier)));
+    wanted.extend(edits);
 }
 
 #[cfg(test)]

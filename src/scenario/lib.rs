@@ -16,6 +16,7 @@
 //! * [`expectation`] compares the result of a step with the expected one.
 //! * [`run`] runs the steps on a [`target::ScenarioTarget`], using [`clients`] to send requests and
 //!   [`report_text`] to format the report.
+//! * [`explain`] reads a key from each of its replicas, for scenarios and for the lab's prompt.
 //! * [`snapshot`] describes the cluster after a step, for the web page.
 //!
 //! The language is described in `docs/lab/scenarios.md`.
@@ -24,6 +25,7 @@ pub mod clients;
 pub mod command;
 mod encoding;
 pub mod expectation;
+pub mod explain;
 pub mod link_faults;
 pub mod parse;
 pub mod report_text;

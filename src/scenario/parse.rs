@@ -12,10 +12,11 @@
 //!         expect committed
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use starling_core::id::NodeId;
 use starling_core::ring::replicas::Replicas;
 use starling_core::units::{self, Bare, Kind};
 
@@ -76,6 +77,17 @@ struct Words {
     end: usize,
 }
 
+/// What the earlier lines have established, so that no step has to go through them again.
+#[derive(Default)]
+struct Earlier {
+    /// The line number of `zones`.
+    zones_line: usize,
+    /// Where the nodes are, from the first step on.
+    zones: Zones,
+    /// The line number of each put, by key and value.
+    puts: BTreeMap<(String, String), usize>,
+}
+
 type Parsed<T> = Result<T, ScenarioError>;
 
 /// Parses a whole scenario.
@@ -91,13 +103,16 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
         added: 0,
         replicas: Replicas::default(),
         zones: ZoneList::default(),
+        ids: Vec::new(),
+        first_replica: 0,
         keys: Vec::new(),
         steps: Vec::new(),
     };
+    let mut earlier = Earlier::default();
     for (index, line) in text.lines().enumerate() {
         let mut words = Words::of(index + 1, line)?;
         if let Some(first) = words.next().map(Word::lowercase) {
-            read_line(&mut scenario, &first, &mut words, line)?;
+            read_line(&mut scenario, &mut earlier, &first, &mut words, line)?;
         }
     }
     if scenario.steps.is_empty() {
@@ -107,7 +122,13 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
     Ok(scenario)
 }
 
-fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &str) -> Parsed<()> {
+fn read_line(
+    scenario: &mut Scenario,
+    earlier: &mut Earlier,
+    first: &Word,
+    words: &mut Words,
+    line: &str,
+) -> Parsed<()> {
     let is_heading = !matches!(first.text.as_str(), "at" | "then" | "expect");
     if is_heading && !scenario.steps.is_empty() {
         let what = "is not allowed here: after the first step, a line must start with at, then or expect";
@@ -149,7 +170,19 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
         "zones" => {
             let zones = ZoneList::parse(&words.rest().join(" "));
             scenario.zones = zones.map_err(|error| words.error(first.column, &error))?;
+            earlier.zones_line = words.line;
         }
+        "ids" => loop {
+            let word = words.word("a node ID")?;
+            let id =
+                u64::from_str_radix(&word.text, 16).ok().map(NodeId).filter(|id| !scenario.ids.contains(id));
+            let what =
+                "is not a valid node ID: use a different hexadecimal number of up to 16 digits for each node";
+            scenario.ids.push(id.ok_or_else(|| words.wrong(&word, what))?);
+            if words.peek().is_none() {
+                break;
+            }
+        },
         "key" => {
             let key = words.word("a key")?.text;
             words.literal("owned")?;
@@ -161,7 +194,7 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
                     format!("is given {} replicas, but keys in this scenario have {count}", replicas.len());
                 return Err(words.error(at, &format!("{key} {message}")));
             }
-            scenario.keys.push(KeyReplicas { key, replicas });
+            scenario.keys.push(KeyReplicas { line: words.line, key, replicas });
         }
         "at" => {
             let word = words.quantity(Kind::Span, "a time such as 5s")?;
@@ -175,9 +208,9 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
                     words.wrong(&word, "is earlier than a previous step: steps must be in time order")
                 );
             }
-            step(scenario, StepStart::At(at), words, line)?;
+            step(scenario, earlier, StepStart::At(at), words, line)?;
         }
-        "then" => step(scenario, StepStart::Then, words, line)?,
+        "then" => step(scenario, earlier, StepStart::Then, words, line)?,
         "expect" => {
             let names = scenario.names();
             words.lowercase_among_values(&scenario.steps);
@@ -189,17 +222,27 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             step.expectations.push(expectation);
         }
         _ => {
-            let what = "is not a keyword: a line must start with only, nodes, replicas, zones, key, other, at, then or expect";
+            let what = "is not a keyword: a line must start with only, nodes, replicas, zones, ids, key, other, at, then or expect";
             return Err(words.wrong(first, what));
         }
     }
     words.nothing_more()
 }
 
-fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str) -> Parsed<()> {
+fn step(
+    scenario: &mut Scenario,
+    earlier: &mut Earlier,
+    start: StepStart,
+    words: &mut Words,
+    line: &str,
+) -> Parsed<()> {
     let verb = words.word("a command")?.lowercase();
     let names = scenario.names();
-    let zones = current_zones(scenario).map_err(|error| words.error(verb.column, &error))?;
+    if scenario.steps.is_empty() {
+        let zones = scenario.zones.assign(scenario.nodes);
+        earlier.zones =
+            zones.map_err(|message| ScenarioError { line: earlier.zones_line, column: 1, message })?;
+    }
     let action = match verb.text.as_str() {
         known if known == "map" || requests::verbs().any(|verb| verb == known) => {
             StepAction::Request(client_request(&verb, words, &names)?)
@@ -214,7 +257,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
         _ => {
             let rest = words.rest();
             let all: Vec<String> = std::iter::once(verb.text.clone()).chain(rest).collect();
-            match Command::parse_noting(&all, &names, &zones, &mut Vec::new()) {
+            match Command::parse_noting(&all, &names, &earlier.zones, &mut Vec::new()) {
                 Some(Ok(Command::Status | Command::Stop)) => {
                     return Err(words.wrong(&verb, "works only at the lab's prompt, not in a scenario"));
                 }
@@ -241,41 +284,33 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
         let what = "with times or once works only in the simulator: add `only in sim` at the top";
         return Err(words.wrong(&verb, what));
     }
-    if let StepAction::Request(ClientRequest {
-        operation: ClientOperation::Put { key, value, .. },
-        repeat: None,
-        ..
-    }) = &action
-    {
-        let is_again = |step: &Step| matches!(&step.action, StepAction::Request(ClientRequest { operation: ClientOperation::Put { key: k, value: v, .. }, .. }) if k == key && v == value);
-        if let Some(twice) = scenario.steps.iter().find(|step| is_again(step)) {
-            let message = format!(
-                "{value:?} was already written to {key} on line {}; each put needs a distinct value, so that \
-                 the checkers can tell which write a read returned",
-                twice.line
-            );
-            return Err(words.error(verb.column, &message));
+    match &action {
+        StepAction::Request(ClientRequest {
+            operation: ClientOperation::Put { key, value, .. },
+            repeat,
+            ..
+        }) => {
+            let first = *earlier.puts.entry((key.clone(), value.clone())).or_insert(words.line);
+            if first != words.line && repeat.is_none() {
+                let message = format!(
+                    "{value:?} was already written to {key} on line {first}; each put needs a distinct value, so \
+                     that the checkers can tell which write a read returned"
+                );
+                return Err(words.error(verb.column, &message));
+            }
         }
+        StepAction::Command(Command::Add(Some(name), zone)) => {
+            drop(earlier.zones.add_node(name, zone.clone()))
+        }
+        StepAction::Command(Command::Replace(old, Some(name))) => {
+            earlier.zones.add_node(name, earlier.zones.of(old).cloned());
+        }
+        _ => {}
     }
     let text = without_comment(line)[verb_start(line, verb.column)..].trim_end().to_owned();
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     scenario.steps.push(Step { line: words.line, text, start, action, expectations: Vec::new() });
     Ok(())
-}
-
-/// Where the nodes are after the steps so far.
-fn current_zones(scenario: &Scenario) -> Result<Zones, String> {
-    let mut zones = scenario.zones.assign(scenario.nodes)?;
-    for step in &scenario.steps {
-        match &step.action {
-            StepAction::Command(Command::Add(Some(name), zone)) => zones.add_node(name, zone.clone()),
-            StepAction::Command(Command::Replace(old, Some(name))) => {
-                zones.add_node(name, zones.of(old).cloned())
-            }
-            _ => None,
-        };
-    }
-    Ok(zones)
 }
 
 /// Chooses the name of the node that `add` or `replace` starts. The node gets the next number, unless the

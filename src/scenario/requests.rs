@@ -8,6 +8,7 @@ use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
 use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome, Problem, Written};
 
+use super::explain::read_replicas;
 use super::script::{AtomicChange, AtomicUpdates, Repeat};
 use super::target::{TargetOperation, TargetRequest};
 
@@ -49,6 +50,9 @@ impl Requests {
             }
             TargetOperation::Explain { key } => {
                 client.explain(&key).await.map_or_else(unanswered, Answer::Explained)
+            }
+            TargetOperation::ReadReplicas { key, replicas } => {
+                Answer::Explained(read_replicas(&key, &replicas, |_| Ok(client.clone())).await)
             }
             TargetOperation::Members => client.topology().await.map_or_else(unanswered, Answer::Topology),
             TargetOperation::Watch(ask) => {

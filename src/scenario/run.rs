@@ -1,9 +1,10 @@
 //! Runs the steps of a scenario on a target and checks their results.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use starling_check::invariants::{self, Violation};
+use starling_core::time::Moment;
 use starling_core::wire::client::Level;
 use starling_text::counted;
 
@@ -27,6 +28,9 @@ const FINAL_REQUEST_NUMBER: usize = 999_999;
 
 const FINAL_READ_DEADLINE: Duration = Duration::from_secs(5);
 
+/// After each step, the report shows how the most recently used keys have changed, up to this many.
+const WATCHED_KEYS_MAX: usize = 64;
+
 /// The result of a scenario.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
@@ -40,6 +44,8 @@ pub struct Outcome {
     pub held: usize,
     /// Expectations that were not met, and steps that failed.
     pub failures: Vec<String>,
+    /// The same failures by step number, except those of the final checks.
+    pub failures_by_step: BTreeMap<usize, Vec<String>>,
     /// The violations that the checkers found.
     pub violations: Vec<Violation>,
     /// The trace of the nodes. Only the simulator records one.
@@ -58,6 +64,11 @@ impl Outcome {
     pub fn not_started(why: String) -> Outcome {
         Outcome { lines: vec![why.clone()], failures: vec![why], ..Outcome::default() }
     }
+
+    fn fail(&mut self, step: usize, failure: String) {
+        self.failures_by_step.entry(step).or_default().push(failure.clone());
+        self.failures.push(failure);
+    }
 }
 
 /// Runs a scenario on a fully formed, healthy cluster. Passes each line of the report to `write` as soon as
@@ -73,6 +84,7 @@ pub fn run_on(scenario: &Scenario, target: &mut dyn ScenarioTarget, write: &mut 
     };
     let mut run = ScenarioRun {
         target,
+        watched: clients.keys().keys().take(WATCHED_KEYS_MAX).cloned().collect(),
         clients,
         write,
         outcome: Outcome::default(),
@@ -81,10 +93,11 @@ pub fn run_on(scenario: &Scenario, target: &mut dyn ScenarioTarget, write: &mut 
         open: 0,
     };
     run.write_header(scenario);
-    for (number, step) in scenario.steps.iter().enumerate() {
+    for ((number, step), replicas) in scenario.steps.iter().enumerate().zip(scenario.replicas_by_step()) {
         if !run.step(number, step) {
             break;
         }
+        run.clients.history.set_replica_count(Moment::default(), replicas);
     }
     run.finish(scenario.steps.len());
     run.outcome
@@ -97,6 +110,8 @@ struct ScenarioRun<'a> {
     outcome: Outcome,
     /// Steps that have not been reported yet, because they or an earlier step are waiting for a response.
     reports: VecDeque<StepReport>,
+    /// The names of the keys whose changes are reported, most recently used last.
+    watched: VecDeque<String>,
     /// The last reported replica contents of each key, by its name in the script.
     shown: BTreeMap<String, Vec<ReplicaContent>>,
     /// The number of requests in flight.
@@ -148,6 +163,11 @@ impl ScenarioRun<'_> {
         }
         self.report_disk_changes();
         self.target.before_step(number, self.clients.keys());
+        if let Some(key_name) = step.action.key() {
+            self.watched.retain(|other| other != key_name);
+            self.watched.push_back(key_name.to_owned());
+            self.watched.drain(..self.watched.len().saturating_sub(WATCHED_KEYS_MAX));
+        }
         let began = self.target.now();
         let mut report = StepReport {
             number,
@@ -169,7 +189,11 @@ impl ScenarioRun<'_> {
                     ending: None,
                 };
                 self.outcome.operations.insert(number, operation);
-                let request = self.clients.begin_request(number, client_request, began);
+                let mut request = self.clients.begin_request(number, client_request, began);
+                if let (TargetOperation::Explain { key }, None) = (&request.operation, &request.via) {
+                    let replicas = self.target.holders_of(key);
+                    request.operation = TargetOperation::ReadReplicas { key: key.clone(), replicas };
+                }
                 self.open += 1;
                 self.target.send(number, request);
                 Ok(())
@@ -183,7 +207,7 @@ impl ScenarioRun<'_> {
         if let Err(why) = &done {
             self.outcome.step_error = Some(why.clone());
             report.lines.push(report_text::detail("FAILED", why));
-            self.outcome.failures.push(format!("line {}: {}: {why}", step.line, step.text));
+            self.outcome.fail(number, format!("line {}: {}: {why}", step.line, step.text));
         }
         self.reports.push_back(report);
         done.is_ok()
@@ -243,7 +267,7 @@ impl ScenarioRun<'_> {
             } else {
                 report.lines.push(report_text::detail("FAILED", &expectation.text));
                 let failure = format!("line {}: {}, but got: {answer}", expectation.line, expectation.text);
-                self.outcome.failures.push(failure);
+                self.outcome.fail(number, failure);
             }
         }
     }
@@ -252,7 +276,8 @@ impl ScenarioRun<'_> {
     /// steps.
     fn report_disk_changes(&mut self) {
         let mut lines = Vec::new();
-        for (key_name, key) in self.clients.keys() {
+        for key_name in BTreeSet::from_iter(&self.watched) {
+            let key = self.clients.key(key_name);
             let replicas = self.target.replicas_of(&key);
             let Some(contents) = self.target.contents(&key, &replicas) else { break };
             let nothing_yet = || vec![ReplicaContent::Nothing; replicas.len()];
@@ -265,7 +290,7 @@ impl ScenarioRun<'_> {
                 format!("{} {}", self.target.name(*replica), report_text::content(held))
             };
             let all: Vec<String> = replicas.iter().zip(&contents).map(show).collect();
-            lines.push(report_text::detail(&key_name, &all.join(" | ")));
+            lines.push(report_text::detail(key_name, &all.join(" | ")));
         }
         if let Some(latest) = self.reports.back_mut() {
             latest.contents = lines;
@@ -289,7 +314,7 @@ impl ScenarioRun<'_> {
             self.write_line(&report_text::detail("FAILED", &why));
             self.outcome.failures.push(format!("the cluster did not recover: {why}"));
         } else {
-            for (key_name, key) in self.clients.keys() {
+            for (key_name, key) in self.clients.keys().clone() {
                 self.await_equal_replicas(&key_name, &key);
             }
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_core::causality::Condition;
+use starling_core::id::NodeId;
 use starling_core::ring::replicas::Replicas;
 use starling_core::wire::client::Level;
 pub use starling_text::request::ContextSource;
@@ -30,6 +31,11 @@ pub struct Scenario {
     pub other_keys: u32,
     /// The zones of the initial nodes. Default none.
     pub zones: ZoneList,
+    /// The IDs of the nodes, in the order in which they first start. IDs determine the ring. Further nodes get
+    /// random ones.
+    pub ids: Vec<NodeId>,
+    /// In the simulator, a request without `via` tries a key's replicas from this index on. Scripts cannot set it.
+    pub first_replica: usize,
     /// The keys that are pinned to particular replicas.
     pub keys: Vec<KeyReplicas>,
     pub steps: Vec<Step>,
@@ -41,6 +47,8 @@ pub struct Scenario {
 /// cluster is up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyReplicas {
+    /// The line number in the script.
+    pub line: usize,
     /// The name in the script.
     pub key: String,
     /// The replicas, in preference order.

@@ -1,6 +1,7 @@
 //! The state of a cluster at one moment, as the lab's web page draws it. The lab takes snapshots of real
 //! nodes, and the simulator of simulated ones. Nodes are identified by name.
 
+mod dots;
 mod key;
 mod messages;
 mod operation;
@@ -14,7 +15,8 @@ use starling_core::wire::client::{Fault, Health, MemberView};
 
 use super::link_faults;
 use super::zones::Zones;
-pub use key::{ActorNames, Held, KeySnapshot, ShownBallot};
+pub use dots::DotNames;
+pub use key::{Held, KeySnapshot, ShownBallot};
 pub use messages::{Labels, Message, MessageLog};
 pub use operation::{Operation, OperationEnding, ShownOperation, Verdict};
 pub use ring::{Placement, RingSnapshot, Rings};
@@ -98,6 +100,7 @@ impl ZoneSnapshot {
 pub struct FaultyLink {
     from: String,
     to: String,
+    /// Whether all traffic is dropped.
     cut: bool,
     text: String,
 }
@@ -111,7 +114,7 @@ impl FaultyLink {
             (from != to && !fault.is_none()).then(|| FaultyLink {
                 from: names[from].clone(),
                 to: names[to].clone(),
-                cut: fault.cut,
+                cut: fault.cut || fault.loss_per_mille >= 1_000,
                 text: link_faults::words(&fault),
             })
         };

@@ -1,5 +1,6 @@
 //! The cluster that a scenario runs on: a simulated one, or real processes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Level, Mutation, PollChanges};
 
 use super::command::Command;
+use super::explain::Replica;
 use super::script::{AtomicUpdates, Repeat, SimFault};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,8 +68,10 @@ pub enum TargetOperation {
         /// The nodes to ask. The first returns the values, the others only a hash.
         from: Vec<String>,
     },
-    /// Fetches each replica's record.
+    /// Fetches each replica's record through a coordinator.
     Explain { key: Bytes },
+    /// Fetches each replica's record directly.
+    ReadReplicas { key: Bytes, replicas: Vec<Replica> },
     /// Fetches the node's membership view.
     Members,
     /// Polls for the next changes.
@@ -88,6 +92,7 @@ impl TargetOperation {
             | TargetOperation::Read { key, .. }
             | TargetOperation::DirectRead { key, .. }
             | TargetOperation::Explain { key }
+            | TargetOperation::ReadReplicas { key, .. }
             | TargetOperation::Watch(PollChanges { prefix: key, .. })
             | TargetOperation::List { prefix: key, .. } => key,
             TargetOperation::Members => &[],
@@ -129,6 +134,10 @@ pub trait ScenarioTarget {
     /// A key's replicas, in preference order.
     fn replicas_of(&mut self, key: &[u8]) -> Vec<NodeId>;
 
+    /// The nodes that store a key in the newest ring that any node has. During a ring change, these are its old
+    /// and its new replicas.
+    fn holders_of(&mut self, key: &[u8]) -> Vec<Replica>;
+
     fn name(&mut self, node: NodeId) -> String;
 
     fn command(&mut self, command: &Command) -> Result<(), String>;
@@ -148,7 +157,7 @@ pub trait ScenarioTarget {
 
     /// Called just before the step with this number starts. The number after the last step means the final
     /// checks. `keys` maps the script's key names to actual keys.
-    fn before_step(&mut self, _number: usize, _keys: Vec<(String, Bytes)>) {}
+    fn before_step(&mut self, _number: usize, _keys: &BTreeMap<String, Bytes>) {}
 
     /// Removes all faults, starts or resumes all nodes, and waits until they all see each other.
     fn recover(&mut self) -> Result<(), String>;

@@ -100,6 +100,8 @@ pub struct ServerOptions {
     pub recovery: Recovery,
     /// Receives incoming HTTP/3 connections; `None` if the node does not serve HTTP/3.
     pub http3: Option<Sender<Http3Connection>>,
+    /// The ID of a new node, in place of a random one. Only a lab sets it.
+    pub chosen_id: Option<NodeId>,
 }
 
 /// How a node starts if its data directory is empty or cannot be trusted.
@@ -282,6 +284,7 @@ pub async fn run(
         faults,
         recovery,
         http3,
+        chosen_id,
     } = server_options;
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(RunError::Randomness)?;
@@ -331,7 +334,16 @@ pub async fn run(
     let name = node.name.clone();
     let node = match recovery {
         Recovery::As(entry) if !has_data => Node::recover(node, &entry, clock.now(), rng, &mut outputs)?,
-        _ => Node::start(node, disk.meta(), disk.durable(), clock.now(), rng, &mut outputs)?,
+        _ => {
+            let mut meta = disk.meta().clone();
+            if let Some(id) = chosen_id.filter(|_| !has_data) {
+                meta.insert(
+                    MetaKey::Identity,
+                    codec::encode(&node::Identity { node: id, name: name.clone() }).into(),
+                );
+            }
+            Node::start(node, &meta, disk.durable(), clock.now(), rng, &mut outputs)?
+        }
     };
     tracing::info!(%name, id = %node.id(), %address, data = %data.display(), "starting");
     let driver = Driver::new(node, disk, outputs, Peers::new(endpoint.clone(), clock), clock);

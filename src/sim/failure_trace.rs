@@ -91,8 +91,8 @@ impl Selection<'_> {
         let until = if until == Moment::NEVER { until } else { until + Duration::from_millis(20) };
         let faults = lines.iter().filter(|line| line.topic == Topic::Fault && line.at <= until).count();
         let is_in = |line: &&Line| {
-            let is_start = ["starts", "reports Started", "reports Serving"].contains(&line.text.as_str());
-            if is_start && (line.at < begun || line.text == "reports Started") {
+            let is_start = ["starts", "serves requests"].contains(&line.text.as_str());
+            if is_start && line.at < begun {
                 return false;
             }
             let from = match line.topic {

@@ -32,6 +32,8 @@ pub(super) struct Host {
     pub(super) boot: u64,
     /// The id of the node, once known.
     pub(super) id: Option<NodeId>,
+    /// The id that a scenario has chosen for the host's next new node.
+    pub(super) chosen_id: Option<NodeId>,
     /// Events for this host are held back until this time.
     pub(super) paused_until: Moment,
     /// The extra time of disk operations, in thousandths of the usual time.
@@ -137,6 +139,7 @@ impl Host {
             process: None,
             boot: 0,
             id: None,
+            chosen_id: None,
             paused_until: Moment::default(),
             slowness: 0,
             wakes: PerMillisecond::default(),

@@ -1,8 +1,7 @@
 //! A simulated run as a series of snapshots, messages and operations, which the lab's web page plays back.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,11 +9,11 @@ use serde::Serialize;
 use starling_check::history::{self, Action, Ending, History};
 use starling_core::causality::VersionVector;
 use starling_core::time::Moment;
-use starling_scenario::Scenario;
 use starling_scenario::script::{Step, StepAction};
 use starling_scenario::snapshot::{
     Message, Operation, OperationEnding, Placement, ShownOperation, Snapshot, Traffic, Verdict,
 };
+use starling_scenario::{Outcome, Scenario};
 
 use super::options::{Options, Recording};
 use super::world::recorder::Recorder;
@@ -26,18 +25,10 @@ const OPERATIONS_MAX: usize = 5_000;
 /// How to record a run.
 #[derive(Debug, Default)]
 pub struct ReplayOptions {
-    pub progress: Arc<Progress>,
+    /// Lets another thread end the run with an error.
+    pub is_cancelled: Arc<AtomicBool>,
     /// Whether to record heartbeats and gossip too.
     pub follows_gossip: bool,
-}
-
-/// Lets another thread monitor and cancel a run.
-#[derive(Debug, Default)]
-pub struct Progress {
-    /// The virtual time so far.
-    pub simulated_ms: AtomicU64,
-    /// Ends the run with an error.
-    pub is_cancelled: AtomicBool,
 }
 
 /// The cluster from one moment until the next frame.
@@ -54,7 +45,7 @@ pub struct Frame {
 #[derive(Debug, Serialize)]
 pub struct Event {
     at_us: u64,
-    text: String,
+    pub text: String,
 }
 
 /// The part of a run that belongs to one step of a scenario.
@@ -66,6 +57,8 @@ pub struct StepSpan {
     pub frame: usize,
     /// The index of the step's operation, if it is a request.
     pub operation: Option<usize>,
+    /// The step's error, or its unmet expectations.
+    pub failures: Vec<String>,
 }
 
 /// A recorded run.
@@ -84,7 +77,7 @@ pub struct Replay {
     /// For a scenario: why its last step failed.
     step_error: Option<String>,
     /// For a seed: faults, starts and stops.
-    events: Vec<Event>,
+    pub events: Vec<Event>,
     /// For a seed: the operations in each second.
     traffic: Vec<Traffic>,
     /// For a seed: the hash of all events.
@@ -109,8 +102,12 @@ impl Replay {
         };
         recorder.taps.names.clients = Some(scenario.steps.iter().map(client).collect());
         let (outcome, recorder) = scenario::record(scenario, seed, recorder);
-        let steps = step_spans(&recorder, &outcome.operations);
-        let replay = Replay::of_recording(recorder, outcome.operations.into_values())?;
+        if let Some((started, error)) = &recorder.error {
+            let step = scenario.steps.get(*started).or(scenario.steps.last());
+            return Err(format!("line {}: {error}", step.map_or(1, |step| step.line)));
+        }
+        let steps = step_spans(&recorder, &outcome);
+        let replay = Replay::of_recording(recorder, outcome.operations.into_values());
         if replay.frames.is_empty() {
             return Err(outcome.failures.join("; "));
         }
@@ -126,9 +123,13 @@ impl Replay {
     pub fn of_seed(options: &Options, key: Bytes, replay_options: ReplayOptions) -> Result<Replay, String> {
         let options = Options { recording: Recording::Faults, ..options.clone() };
         let (report, recorder) = world::record(&options, key.clone(), Recorder::new(replay_options));
-        let events = report.timeline.iter().map(|line| Event {
-            at_us: line.at.0,
-            text: format!("{} {}", line.who, line.text).trim_start().to_owned(),
+        if let Some((_, error)) = recorder.error {
+            return Err(error);
+        }
+        let events = report.timeline.iter().map(|line| {
+            // The number of a fault is for shrinking a run, which the page does not do.
+            let text = line.text.split_once("  (fault ").map_or(&*line.text, |(text, _)| text);
+            Event { at_us: line.at.0, text: format!("{} {text}", line.who).trim_start().to_owned() }
         });
         let operations = report.history.operations.iter().filter(|operation| operation.key == key);
         Ok(Replay {
@@ -136,32 +137,30 @@ impl Replay {
             traffic: traffic(&report.history, report.simulated),
             trace_hash: Some(format!("{:016x}", report.trace_hash)),
             findings: report.violations.iter().map(ToString::to_string).collect(),
-            ..Replay::of_recording(recorder, operations.take(OPERATIONS_MAX).map(operation_of))?
+            ..Replay::of_recording(recorder, operations.take(OPERATIONS_MAX).map(operation_of))
         })
     }
 
-    fn of_recording(
-        recorder: Recorder,
-        operations: impl Iterator<Item = Operation>,
-    ) -> Result<Replay, String> {
-        if let Some(error) = recorder.error {
-            return Err(error);
-        }
-        Ok(Replay {
+    fn of_recording(mut recorder: Recorder, operations: impl Iterator<Item = Operation>) -> Replay {
+        let mut operations =
+            Vec::from_iter(operations.map(|operation| ShownOperation::of(operation, &recorder.dots)));
+        let keys = recorder.frames.iter_mut().flat_map(|frame| &mut frame.snapshot.keys);
+        recorder.dots.number_writes(keys, &mut operations);
+        Replay {
             placements: (0..).map_while(|number| recorder.rings.placement(number)).collect(),
             messages: recorder.taps.log.messages(),
             is_truncated: recorder.taps.log.is_truncated(),
-            operations: operations.map(|operation| ShownOperation::of(operation, &recorder.actors)).collect(),
+            operations,
             frames: recorder.frames,
             ..Replay::default()
-        })
+        }
     }
 }
 
 /// A step lasts until the next one starts. If that is another request and starts at the same moment, the two
 /// are concurrent, and the first lasts until its response.
-fn step_spans(recorder: &Recorder, operations: &BTreeMap<usize, Operation>) -> Vec<StepSpan> {
-    let (frames, starts) = (&recorder.frames, &recorder.step_starts);
+fn step_spans(recorder: &Recorder, outcome: &Outcome) -> Vec<StepSpan> {
+    let (frames, starts, operations) = (&recorder.frames, &recorder.step_starts, &outcome.operations);
     let span = |(number, &from_us): (usize, &u64)| {
         let operation = operations.keys().position(|step| *step == number);
         let is_concurrent =
@@ -174,7 +173,8 @@ fn step_spans(recorder: &Recorder, operations: &BTreeMap<usize, Operation>) -> V
             (None, Some(&next)) => (next, frames.iter().rposition(|frame| frame.step <= number + 1)?),
             (None, None) => (frames.last()?.at_us, frames.len() - 1),
         };
-        Some(StepSpan { from_us, until_us, frame, operation })
+        let failures = outcome.failures_by_step.get(&number).cloned().unwrap_or_default();
+        Some(StepSpan { from_us, until_us, frame, operation, failures })
     };
     starts.iter().enumerate().filter_map(span).collect()
 }
@@ -280,9 +280,8 @@ mod tests {
     fn runs_end_when_they_are_too_long_or_cancelled() {
         let scenario = Scenario::parse("nodes 2\nat 1s put k v\nat 700h leave n2\nthen wait").unwrap();
         let error = Replay::of_scenario(&scenario, 1, Duration::ZERO, ReplayOptions::default()).unwrap_err();
-        assert!(error.contains("too long"), "{error}");
-        let progress = Arc::new(Progress { is_cancelled: true.into(), ..Progress::default() });
-        let cancelled = ReplayOptions { progress, follows_gossip: false };
+        assert!(error.starts_with("line 3: the run is too long"), "{error}");
+        let cancelled = ReplayOptions { is_cancelled: Arc::new(true.into()), follows_gossip: false };
         assert!(Replay::of_seed(&Options::new(1), "k0".into(), cancelled).unwrap_err().contains("cancelled"));
     }
 }

@@ -90,3 +90,46 @@ then  get k r=all via n3
 then  add n5");
     assert!(outcome.is_ok(), "{outcome:#?}");
 }
+
+#[test]
+fn node_can_leave_while_it_is_joining() {
+    let outcome = run("nodes 3\nat 1s put k v w=all\nthen add\nthen leave n4");
+    assert!(outcome.is_ok(), "{outcome:#?}");
+}
+
+#[test]
+fn node_that_cannot_be_recovered_is_named_with_the_reason() {
+    let outcome = run("nodes 3\nat 1s wipe n1,n2");
+    assert!(outcome.failures[0].contains("n1 failed to start: it has lost its disk"), "{outcome:#?}");
+}
+
+#[test]
+fn ring_change_that_did_not_happen_is_not_expected_by_the_checkers() {
+    let outcome = run("nodes 3\nat 1s put k v w=all\nthen remove n3");
+    assert_eq!(outcome.failures, ["line 3: remove n3: n3 is running, or is not a member"]);
+    assert_eq!(outcome.violations, []);
+}
+
+#[test]
+fn explain_shows_all_sides_of_a_partition_unless_it_has_via() {
+    let outcome = run("\
+nodes 3
+at 1s put k old w=all as alice
+then  partition n2
+then  put k new via n2 w=one as alice
+then  explain k
+      expect n1 holds old
+      expect n2 holds new
+then  explain k via n1");
+    assert!(outcome.is_ok(), "{outcome:#?}");
+    assert!(outcome.lines.iter().any(|line| line.contains("n2 did not reply")), "{outcome:#?}");
+}
+
+#[test]
+fn ids_determine_the_ring_whatever_the_seed() {
+    let explain = String::from_iter((0..8).map(|key| format!("\nthen explain k{key}")));
+    let scenario = Scenario::parse(&format!("nodes 3\nids a b c d\nthen add\nthen wait{explain}")).unwrap();
+    let [one, other] = [1, 2].map(|seed| run_scenario(&scenario, seed, Recording::Nothing, &mut |_| {}));
+    assert!(one.is_ok() && one.lines.iter().any(|line| line.contains("n4 nothing")), "{one:#?}");
+    assert_eq!(one.lines, other.lines);
+}

@@ -26,6 +26,7 @@ pub(super) async fn start(authority: &Authority, dir: &Path, node: &str, seeds: 
     let disk = DiskOptions { segment_bytes: 1 << 20, free_space_floor: 0, ..DiskOptions::default() };
     let credentials = authority.issue_node("test", node).unwrap().credentials().unwrap();
     let launch = ServerOptions {
+        chosen_id: None,
         node: config,
         listen,
         names: Default::default(),

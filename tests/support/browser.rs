@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::program::{PATIENCE, Place, is_installed};
 
 /// WebDriver key codes.
+pub(crate) const BACKSPACE: &str = "\u{e003}";
 pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const END: &str = "\u{e010}";
@@ -107,6 +108,11 @@ impl Browser {
         self.post("/url", json!({"url": url})).unwrap();
     }
 
+    /// Presses the browser's `back`, `forward` or `refresh` button.
+    pub(crate) fn go(&self, button: &str) {
+        self.post(&format!("/{button}"), json!({})).unwrap();
+    }
+
     /// The value of a JavaScript expression.
     pub(crate) fn evaluate(&self, expression: &str) -> Value {
         self.post("/execute/sync", json!({"script": format!("return {expression}"), "args": []})).unwrap()
@@ -194,6 +200,21 @@ impl Browser {
         let actions = json!([{"type": "pointerMove", "origin": element, "x": 0, "y": 0}]);
         self.post("/actions", json!({"actions": [{"type": "pointer", "id": "mouse", "actions": actions}]}))
             .unwrap();
+    }
+
+    /// WebDriver's own clicks would count as separate ones on a busy machine.
+    pub(crate) fn double_click(&self, selector: &str) {
+        let bounds =
+            self.evaluate(&format!("document.querySelector({}).getBoundingClientRect()", json!(selector)));
+        let middle =
+            |start: &str, size: &str| bounds[start].as_f64().unwrap() + bounds[size].as_f64().unwrap() / 2.0;
+        let (x, y) = (middle("x", "width"), middle("y", "height"));
+        for (count, event) in
+            [(1, "mousePressed"), (1, "mouseReleased"), (2, "mousePressed"), (2, "mouseReleased")]
+        {
+            let event = json!({"type": event, "x": x, "y": y, "button": "left", "clickCount": count});
+            self.devtools("Input.dispatchMouseEvent", event);
+        }
     }
 
     /// Drags a `mouse` or a finger (`touch`) across an element. Points are fractions of its width and height.

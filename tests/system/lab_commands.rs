@@ -343,15 +343,18 @@ fn explain_shows_both_sides_of_a_partition_and_a_saved_session_replays() {
         assert!(explained.contains(copy), "{explained}");
     }
     lab.command("get cart via=n1 deadline=1s").failed(1, "");
-    for line in ["heal", "restart n1", "wait"] {
+    // The second kill does nothing, and would stop a scenario.
+    for line in ["heal", "kill n1", "kill n1", "restart n1", "wait"] {
         lab.command(line).ok();
     }
     let both = lab.command("get cart r=all").ok().out;
     let context = both.split_whitespace().last().unwrap();
-    for line in [&format!("put cart milk w=all via=n1 {context}"), "get cart", "expire cart 1h"] {
+    lab.command(&format!("put cart milk w=all via=n1 {context}")).ok();
+    let explained = lab.command("explain cart").ok().out;
+    assert!(explained.contains("{n1: 2, n1.2: 1, n2: 1}"), "{explained}");
+    for line in ["get cart", "expire cart 1h"] {
         lab.command(line).ok();
     }
-    assert!(lab.command("explain cart").ok().out.contains("n1: 2, n2: 1"));
 
     let saved = lab.command(&format!("save {file}")).ok().out;
     assert!(
@@ -359,9 +362,13 @@ fn explain_shows_both_sides_of_a_partition_and_a_saved_session_replays() {
         "{saved}"
     );
     let text = std::fs::read_to_string(&file).unwrap();
-    for line in
-        ["expect unavailable", "expect values apple 'rye bread'", "'s context", "expect values milk~2"]
-    {
+    for line in [
+        "expect unavailable",
+        "expect values apple 'rye bread'",
+        "'s context",
+        "expect values milk~2",
+        "expect n1 holds apple",
+    ] {
         assert!(text.contains(line), "{line} is not in {text}");
     }
     for target in ["sim", "lab"] {

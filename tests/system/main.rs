@@ -45,6 +45,7 @@ mod repair;
 mod replica_changes;
 mod ring_changes;
 mod ring_disk_space;
+mod saved_sessions;
 mod scenarios;
 mod soak;
 mod systemd;

@@ -1,7 +1,10 @@
 //! The lab's web page, in a real browser and with real nodes.
 
+mod claims;
 mod course;
 mod film;
+mod form;
+mod history;
 mod legibility;
 mod live;
 mod pictures;
@@ -70,6 +73,30 @@ impl Drop for WebLab {
         self.run("stop");
         let _ = self.child.wait();
     }
+}
+
+/// Returns the page's address with a query. Tests that take one run on both the lab's page and the static page.
+type Url<'a> = &'a dyn Fn(&str) -> String;
+
+/// Runs such a test on the lab's page.
+fn on_a_lab(test: fn(&Browser, Url<'_>)) {
+    let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    test(&browser, &|query| lab.url(query));
+}
+
+#[track_caller]
+fn open_lesson(browser: &Browser, url: Url<'_>, lesson: &str, step: u32) {
+    browser.open(&url(&format!("lesson={lesson}&step={step}")));
+    browser.sees("#guide-title", &format!("Step {step} of"));
+}
+
+/// Opens a scenario as a file. Its first line must be its title.
+#[track_caller]
+fn open_file(browser: &Browser, text: &str) {
+    let place = Place::new();
+    browser.click("#show-simulator");
+    browser.send_keys("#scenario-file", &place.write("own.scenario", text.as_bytes()));
+    browser.sees("#guide-title", text.lines().next().unwrap().trim_start_matches("# "));
 }
 
 /// Selects these nodes, clicks a command's button, and waits for the command to succeed.

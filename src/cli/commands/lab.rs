@@ -170,6 +170,7 @@ impl LabArgs {
         let mut lab =
             Lab::open(&dir, self.nodes, self.replicas, self.zones.as_ref(), Arc::clone(&interrupted))
                 .map_err(Failure::failed)?;
+        lab.choose_ids(scenario.as_ref().map_or(&[], |scenario| &scenario.ids));
         let progress = output::spinner("starting");
         let started = lab.start(&mut |message| progress.set_message(message.to_owned()));
         progress.finish_and_clear();

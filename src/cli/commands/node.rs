@@ -221,7 +221,8 @@ impl NodeArgs {
         let (stop, stop_requests) = bounded(2);
         let tap = exit_with_stdin.then(|| lab::watch_stdin(stop.clone())).flatten();
         stop_on_signals(stop)?;
-        let options = ServerOptions { http3: gateway.http3.clone(), ..options };
+        let chosen_id = exit_with_stdin.then(lab::chosen_id).flatten();
+        let options = ServerOptions { http3: gateway.http3.clone(), chosen_id, ..options };
         let services = Services { config, peer, reloader, gateway, redis, tap };
         block_on(starling_node::recovery::run(options, services, &stop_requests)).map_err(|error| {
             if error.is_superseded() {

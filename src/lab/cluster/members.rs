@@ -1,16 +1,19 @@
 //! Ring changes in a lab.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_client::AskError;
 use starling_core::id::NodeId;
-use starling_core::ring::Zone;
 use starling_core::ring::edit::RingEdit;
 use starling_core::ring::entry::Name;
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, VersionedRing};
+use starling_core::ring::{Ring, Zone};
 use starling_core::wire::client::{Code, Reason, RingAnswer, RingRequest, Status};
+use starling_scenario::command::queue_edits;
+use starling_scenario::explain::Replica;
 
 use super::super::process::{NodeProcess, State};
 use super::super::record::{LabError, NodeRecord};
@@ -99,7 +102,6 @@ impl Lab {
 
     /// Changes the replication factor.
     pub fn set_replicas(&mut self, count: Replicas) -> Result<Vec<String>, String> {
-        self.wanted.edits.retain(|edit| !edit.sets_replicas());
         let members = self.ask_ring(&RingRequest::QUESTION)?.ring.all_members().count();
         let message =
             format!("changing the number of replicas to {count}; use `wait` to wait for completion");
@@ -108,6 +110,39 @@ impl Lab {
             lines.push(format!("each key will have only {members} until you `add` more nodes"));
         }
         Ok(lines)
+    }
+
+    /// Chooses the IDs of the nodes, in the order in which they first start. Call it before [`start`](Lab::start).
+    pub fn choose_ids(&mut self, ids: &[NodeId]) {
+        self.ids = ids.iter().copied().collect();
+        self.nodes.iter_mut().for_each(|node| node.chosen_id = self.ids.pop_front());
+    }
+
+    /// The ID of the node that `add` or `replace` has started since the last call.
+    pub(crate) fn take_new_node(&mut self) -> Option<NodeId> {
+        self.new_node.take()
+    }
+
+    /// The replicas of a key in the newest ring that any node has, followed by those that a ring change is adding.
+    pub(crate) fn holders_of(&mut self, key: &[u8]) -> Result<Vec<Replica>, String> {
+        let (ring, running) = (self.ask_ring(&RingRequest::QUESTION)?.ring, self.running_names());
+        let initial = Replicas::new(self.record.replicas).unwrap_or_default();
+        let next = ring.next_members().map(|members| (members, ring.next_replicas(initial)));
+        let placements = std::iter::once((ring.members(), ring.replicas(initial))).chain(next);
+        let mut nodes = Vec::from_iter(placements.flat_map(|(members, replicas)| {
+            Ring::build(members.as_slice(), replicas).replicas_of_key(key).to_vec()
+        }));
+        let mut seen = BTreeSet::new();
+        nodes.retain(|node| seen.insert(*node));
+        let members =
+            running.iter().flat_map(|name| self.topology_of(name)).flat_map(|topology| topology.members);
+        let names =
+            BTreeMap::from_iter(members.map(|member| (member.entry.id, member.entry.name.to_string())));
+        let replica = |node: NodeId| {
+            let name = names.get(&node).cloned().unwrap_or_else(|| node.to_string());
+            Replica { node, is_running: running.contains(&name), name }
+        };
+        Ok(nodes.into_iter().map(replica).collect())
     }
 
     /// Makes membership commands return without waiting for the change to start. The caller must then drive
@@ -125,11 +160,11 @@ impl Lab {
     /// Requests a change, and waits a limited time for it to start.
     fn begin_change(&mut self, edits: Vec<RingEdit>, message: String) -> Result<Vec<String>, String> {
         if !self.waits_for_changes {
-            self.wanted.edits.extend(edits);
+            queue_edits(&mut self.wanted.edits, edits);
             return Ok(vec![message]);
         }
         let before = self.ask_ring(&RingRequest::QUESTION)?.ring;
-        self.wanted.edits.extend(edits);
+        queue_edits(&mut self.wanted.edits, edits);
         self.wanted.since = before.version();
         let deadline = Instant::now() + BEGIN_MAX;
         loop {
@@ -256,11 +291,14 @@ impl Lab {
             let running = self.running_names();
             self.apply_faults(&running)?;
         }
-        Ok((name.clone(), self.status_of(&name)?.node))
+        let node = self.status_of(&name)?.node;
+        self.new_node = Some(node);
+        Ok((name, node))
     }
 
     fn start_empty(&mut self, index: usize, joins: bool) -> Result<(), LabError> {
         self.nodes[index].empty(joins)?;
+        self.nodes[index].chosen_id = self.ids.pop_front();
         self.record.nodes[index].joined = true;
         self.record.save(&self.dir)?;
         self.start_and_wait(index)
@@ -281,7 +319,7 @@ impl Lab {
         }
     }
 
-    fn state_of(&mut self, name: &str) -> State {
+    pub(crate) fn state_of(&mut self, name: &str) -> State {
         let node = self.nodes.iter_mut().find(|node| node.name == name);
         node.map_or(State::Left, |node| node.state(&mut self.supervisor))
     }

@@ -9,6 +9,7 @@ use starling_core::causality::{ContextToken, Dot};
 use starling_core::wire::client::{GcStatus, Outcome};
 use starling_redis::Pipelines;
 use starling_scenario::snapshot::Verdict;
+use starling_scenario::target::ReplicaContent;
 use starling_text::request::Operation;
 
 use crate::cluster::{Lab, NodeReport};
@@ -68,6 +69,8 @@ pub enum Observed {
     Outcome(Outcome),
     Values(Vec<Bytes>),
     Keys(Vec<Bytes>),
+    /// The copy on each replica that replied to `explain`.
+    Held(Vec<(String, ReplicaContent)>),
     Deleted,
     Absent,
     Unavailable,

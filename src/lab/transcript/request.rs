@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Condition, ContextToken};
 use starling_core::wire::client::{Level, Outcome};
+use starling_scenario::target::ReplicaContent;
 use starling_text::request::{Action, Operation, Options};
 use starling_text::span_text;
 
@@ -89,6 +90,9 @@ impl Translator {
             }
             Action::MapPut { field, .. } | Action::MapRemove { field } => words.push(word(field)?),
             Action::Expire(_) => return Err("a scenario has no expire"),
+            Action::Explain if via.is_none() && !matches!(result.observed, Observed::Held(_)) => {
+                return Err("in a scenario, explain uses a coordinator only with via");
+            }
             Action::Get | Action::Delete | Action::MapGet | Action::Explain | Action::List => {}
         }
         let flags = [(*atomic, "atomic"), (*sloppy == Some(true), "sloppy"), (*reverse, "reverse")];
@@ -153,31 +157,44 @@ impl Translator {
         self.values.get(&(key.clone(), value.clone())).map_or(value, |(_, name)| name).clone()
     }
 
-    /// The candidate expectations for a result, strongest first.
-    fn expectations(&self, key: &Bytes, observed: &Observed) -> Result<Vec<String>, &'static str> {
+    /// For each part of a result, the candidate expectations, strongest first.
+    fn expectations(&self, key: &Bytes, observed: &Observed) -> Result<Vec<Vec<String>>, &'static str> {
         const FAILED: &str = "unknown or not applied";
         let list = |name: &str, items: Vec<Bytes>| {
             let words: Vec<_> = items.iter().map(|item| word(item)).collect::<Result<_, _>>()?;
             // `or` would start another condition.
-            Ok(Vec::from_iter(
-                (!words.contains(&"or".to_owned())).then(|| format!("{name} {}", words.join(" "))),
-            ))
+            if words.contains(&"or".to_owned()) {
+                return Err("a value is a keyword");
+            }
+            Ok(vec![format!("{name} {}", words.join(" "))])
+        };
+        let holds = |(node, content): &(String, ReplicaContent)| match content {
+            ReplicaContent::Values(values) => {
+                let names = values.iter().map(|value| self.name_of(key, &value.clone().into()));
+                list(&format!("{node} holds"), names.collect())
+            }
+            ReplicaContent::Deletion => Ok(vec![format!("{node} holds deletion")]),
+            ReplicaContent::Nothing | ReplicaContent::Down => Ok(vec![format!("{node} holds nothing")]),
         };
         let fixed: &[&str] = match observed {
             Observed::Values(values) => {
-                return list("values", values.iter().map(|value| self.name_of(key, value)).collect());
+                return Ok(vec![list(
+                    "values",
+                    values.iter().map(|value| self.name_of(key, value)).collect(),
+                )?]);
             }
             Observed::Keys(keys) if keys.is_empty() => &["keys nothing"],
-            Observed::Keys(keys) => return list("keys", keys.clone()),
+            Observed::Keys(keys) => return Ok(vec![list("keys", keys.clone())?]),
+            Observed::Held(copies) => return copies.iter().map(holds).collect(),
             Observed::Outcome(Outcome::Committed) => &["committed"],
             Observed::Outcome(Outcome::Unknown) => &["unknown", FAILED],
             Observed::Outcome(Outcome::NotApplied) => &["not applied", FAILED],
             Observed::Deleted => &["deleted", "deleted or absent"],
             Observed::Absent => &["absent", "deleted or absent"],
             Observed::Unavailable => &["unavailable"],
-            Observed::Other => &[],
+            Observed::Other => return Ok(Vec::new()),
         };
-        Ok(fixed.iter().map(|&text| text.to_owned()).collect())
+        Ok(vec![fixed.iter().map(|&text| text.to_owned()).collect()])
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_scenario::Scenario;
 use starling_sim::{Recording, run_scenario};
@@ -18,11 +19,8 @@ pub(super) const TITLE: &str = "# A session in the lab\n";
 /// A step after a shorter pause starts with `then`.
 const PAUSE_MIN: Duration = Duration::from_millis(300);
 
-/// A replay searches for keys with the same replicas, which may not exist if there are more possible lists than this.
-const REPLICA_LISTS_MAX: usize = 1_500;
-
 /// For each simulation, the seconds that are added to every pause. Real nodes take up to 2 s longer to reconnect. The
-/// index is the seed, and also rotates the keys' replicas.
+/// index is the seed, and also chooses the replica that coordinates a request.
 const TRIALS: [f64; 9] = [0.0, 0.0, 0.0, -2.0, -2.0, -2.0, 2.0, 2.0, 2.0];
 
 #[derive(Default)]
@@ -35,8 +33,9 @@ pub(super) struct Step {
     /// The command in the scenario's syntax.
     pub(super) text: String,
     pub(super) key: Option<Bytes>,
-    /// The expectations that have held so far, strongest first.
-    pub(super) expectations: Vec<String>,
+    pub(super) new_node: Option<NodeId>,
+    /// For each part of the result, the expectations that have held so far, strongest first.
+    pub(super) expectations: Vec<Vec<String>>,
     pub(super) is_unstable: bool,
     /// Why the scenario has only a comment in place of this step.
     pub(super) left_out: Option<String>,
@@ -63,18 +62,14 @@ impl Script<'_> {
         if start.has_data {
             script.notes.insert("left out: the data that the lab had at its start".to_owned());
         }
-        if !script.pins_keys() {
-            script
-                .notes
-                .insert("left out: the replicas of each key, because the lab has too many nodes".to_owned());
-        }
         script
     }
 
     /// Leaves out the steps that do not parse, and the expectations that are not stable.
     pub(super) fn check(&mut self) -> Result<(), String> {
         for (trial, shift) in TRIALS.into_iter().enumerate() {
-            let (scenario, rendering) = self.parse(trial, shift)?;
+            let (scenario, rendering) = self.parse(shift)?;
+            let scenario = Scenario { first_replica: trial, ..scenario };
             let outcome = run_scenario(&scenario, trial as u64, Recording::Nothing, &mut |_| {});
             for failure in &outcome.failures {
                 let line =
@@ -93,12 +88,12 @@ impl Script<'_> {
         Ok(())
     }
 
-    fn parse(&mut self, trial: usize, shift: f64) -> Result<(Scenario, Rendering), String> {
+    fn parse(&mut self, shift: f64) -> Result<(Scenario, Rendering), String> {
         loop {
             if self.counts().0 == 0 {
                 return Err("no command so far can be a step; try a request or a fault first".to_owned());
             }
-            let rendering = self.render(trial, shift, usize::MAX);
+            let rendering = self.render(shift, usize::MAX);
             match Scenario::parse(&rendering.lines.join("\n")) {
                 Ok(scenario) => return Ok((scenario, rendering)),
                 Err(error) => match rendering.sources.get(&error.line) {
@@ -112,17 +107,20 @@ impl Script<'_> {
 
     fn drop_expectation(&mut self, step: usize, expectation: &str) {
         let step = &mut self.steps[step];
-        step.expectations.retain(|other| other != expectation);
-        step.is_unstable = step.expectations.is_empty();
+        step.expectations.iter_mut().for_each(|part| part.retain(|other| other != expectation));
+        step.is_unstable = step.expectations.iter().any(Vec::is_empty);
     }
 
     pub(super) fn text(&self) -> String {
-        self.render(0, 0.0, 1).lines.join("\n") + "\n"
+        self.render(0.0, 1).lines.join("\n") + "\n"
     }
 
     /// The numbers of steps and of expectations.
     pub(super) fn counts(&self) -> (usize, usize) {
-        (self.kept().count(), self.kept().filter(|step| !step.expectations.is_empty()).count())
+        (
+            self.kept().count(),
+            self.kept().flat_map(|step| &step.expectations).filter(|part| !part.is_empty()).count(),
+        )
     }
 
     /// The messages that name the omitted commands and the unchecked results.
@@ -145,34 +143,26 @@ impl Script<'_> {
         self.steps.iter().filter(|step| step.left_out.is_none())
     }
 
-    fn pins_keys(&self) -> bool {
-        let choices = (1..=self.start.names.len()).rev().take(self.start.view.ring().replicas().get());
-        choices.fold(1, usize::saturating_mul) <= REPLICA_LISTS_MAX
-    }
-
-    fn header(&self, rotation: usize) -> Vec<String> {
+    fn header(&self) -> Vec<String> {
         let mut lines = vec![TITLE.trim_end().to_owned(), "#".to_owned()];
         lines.push("# Each comment says what the lab printed. A value that was written again ends in ~2, ~3 and so on.".to_owned());
         lines.extend(self.notes.iter().map(|note| format!("# {note}.")));
         lines.push(String::new());
         lines.extend(self.start.header.iter().cloned());
+        let ids = self.start.ids.iter().chain(self.kept().flat_map(|step| &step.new_node));
+        lines.push(format!("ids {}", Vec::from_iter(ids.map(NodeId::to_string)).join(" ")));
         let mut seen = BTreeSet::new();
-        for key in self
-            .kept()
-            .filter_map(|step| step.key.as_ref())
-            .filter(|key| self.pins_keys() && seen.insert(*key))
-        {
+        for key in self.kept().filter_map(|step| step.key.as_ref()).filter(|key| seen.insert(*key)) {
             let replicas = self.start.view.ring().replicas_of(Slot::of_key(key));
-            let mut names = Vec::from_iter(replicas.iter().map(|node| self.start.names[node].as_str()));
-            names.rotate_left(rotation % replicas.len());
+            let names = Vec::from_iter(replicas.iter().map(|node| self.start.names[node].as_str()));
             lines.extend(word(key).map(|key| format!("key {key} owned by {}", names.join(","))));
         }
         lines.push(String::new());
         lines
     }
 
-    fn render(&self, rotation: usize, shift: f64, expectations_max: usize) -> Rendering {
-        let mut text = Rendering { lines: self.header(rotation), ..Rendering::default() };
+    fn render(&self, shift: f64, expectations_max: usize) -> Rendering {
+        let mut text = Rendering { lines: self.header(), ..Rendering::default() };
         let (mut clock, mut pause) = (Duration::ZERO, Duration::from_secs(1));
         for (index, step) in self.steps.iter().enumerate() {
             pause += match step.pause {
@@ -196,7 +186,7 @@ impl Script<'_> {
                 format!("{start:<9} {}", step.text),
             ]);
             text.sources.insert(text.lines.len(), (index, None));
-            for expectation in step.expectations.iter().take(expectations_max) {
+            for expectation in step.expectations.iter().flat_map(|part| part.iter().take(expectations_max)) {
                 text.lines.push(format!("{:<9} expect {expectation}", ""));
                 text.sources.insert(text.lines.len(), (index, Some(expectation.clone())));
             }

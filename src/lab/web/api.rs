@@ -34,13 +34,7 @@ struct LiveState {
 
 impl Api {
     pub(super) fn new(monitor: Monitor, load: Load, queue: Queue, parse_seed: SeedParser) -> Api {
-        Api {
-            monitor: Arc::new(Mutex::new(monitor)),
-            load,
-            queue,
-            parse_seed,
-            simulator: Simulator::default(),
-        }
+        Api { monitor: Arc::new(Mutex::new(monitor)), load, queue, parse_seed, simulator: Simulator::new() }
     }
 
     /// Handles one API call.
@@ -64,11 +58,10 @@ impl Api {
                 reply.out = anstream::adapter::strip_str(&reply.out).to_string();
                 Ok(to_line(&reply))
             }
-            "progress" => Ok(to_line(&self.simulator.simulated_ms())),
             _ => {
                 let (name, parse_seed) = (name.to_owned(), self.parse_seed);
                 self.simulator
-                    .run(move |progress| starling_course::call(&name, &text, parse_seed, progress))
+                    .run(move |is_cancelled| starling_course::call(&name, &text, parse_seed, is_cancelled))
                     .await
             }
         }

@@ -61,6 +61,8 @@ const FILES: &[(&str, &str)] = files![
     "playback.js",
     "preferences.js",
     "prose.js",
+    "reach.js",
+    "repeats.js",
     "routes.js",
     "schedule.js",
     "sources/live.js",

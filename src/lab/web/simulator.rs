@@ -1,42 +1,43 @@
-//! Runs the simulator for the page, one run at a time.
+//! Runs the simulator for the page. Each request has a run of its own, so several people can use one lab.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use starling_sim::replay::Progress;
+use async_std::channel::{Receiver, Sender, bounded};
 
-/// The progress of the latest run.
-#[derive(Default)]
-pub(super) struct Simulator(Mutex<Arc<Progress>>);
+/// Further runs wait until one of these has ended.
+const RUNS_MAX: usize = 8;
 
-/// Cancels a run when dropped. hyper drops the request's future if the client disconnects.
-struct CancelOnDrop(Arc<Progress>);
+/// The channel holds one item for each run in progress.
+pub(super) struct Simulator(Sender<()>, Receiver<()>);
 
-impl Drop for CancelOnDrop {
+/// Ends a run when dropped. hyper drops the request's future if the client disconnects.
+struct Run<'a> {
+    simulator: &'a Simulator,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl Drop for Run<'_> {
     fn drop(&mut self) {
-        self.0.is_cancelled.store(true, Ordering::Relaxed);
+        self.is_cancelled.store(true, Ordering::Relaxed);
+        let _ = self.simulator.1.try_recv();
     }
 }
 
 impl Simulator {
-    /// Cancels the previous run, starts a new one, and returns its result.
+    pub(super) fn new() -> Simulator {
+        let (started, ended) = bounded(RUNS_MAX);
+        Simulator(started, ended)
+    }
+
+    /// `simulate` gets a flag that is set if the run is cancelled.
     pub(super) async fn run(
         &self,
-        simulate: impl FnOnce(Arc<Progress>) -> Result<String, String> + Send + 'static,
+        simulate: impl FnOnce(Arc<AtomicBool>) -> Result<String, String> + Send + 'static,
     ) -> Result<String, String> {
-        let progress = Arc::<Progress>::default();
-        let previous = std::mem::replace(&mut *self.latest(), Arc::clone(&progress));
-        previous.is_cancelled.store(true, Ordering::Relaxed);
-        let _cancel = CancelOnDrop(Arc::clone(&progress));
-        async_std::task::spawn_blocking(move || simulate(progress)).await
-    }
-
-    /// The virtual time that the latest run has reached.
-    pub(super) fn simulated_ms(&self) -> u64 {
-        self.latest().simulated_ms.load(Ordering::Relaxed)
-    }
-
-    fn latest(&self) -> MutexGuard<'_, Arc<Progress>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let _ = self.0.send(()).await;
+        let run = Run { simulator: self, is_cancelled: Arc::default() };
+        let is_cancelled = Arc::clone(&run.is_cancelled);
+        async_std::task::spawn_blocking(move || simulate(is_cancelled)).await
     }
 }

@@ -53,7 +53,10 @@ fn parses_every_element_of_the_language() {
     let scenario = parse(WHOLE);
     assert_eq!((scenario.title.as_str(), scenario.only_in_sim, scenario.nodes), ("A title.", Some(4), 3));
     assert_eq!(scenario.replica_count(), 2);
-    assert_eq!(scenario.keys, [KeyReplicas { key: "cart".into(), replicas: vec!["n2".into(), "n1".into()] }]);
+    assert_eq!(
+        scenario.keys,
+        [KeyReplicas { line: 7, key: "cart".into(), replicas: vec!["n2".into(), "n1".into()] }]
+    );
     let steps = &scenario.steps;
     assert_eq!(steps.len(), 13);
     assert_eq!(steps[0].start, StepStart::At(Duration::from_millis(500)));

@@ -5,6 +5,7 @@ use starling_core::wire::client::{
 };
 
 use super::super::command::Command;
+use super::super::explain::Replica;
 use super::super::script::SimFault;
 use super::super::target::TargetKind;
 use super::*;
@@ -23,6 +24,10 @@ impl ScenarioTarget for Forgetful {
 
     fn replicas_of(&mut self, _key: &[u8]) -> Vec<NodeId> {
         vec![NodeId(1)]
+    }
+
+    fn holders_of(&mut self, _key: &[u8]) -> Vec<Replica> {
+        Vec::new()
     }
 
     fn name(&mut self, node: NodeId) -> String {

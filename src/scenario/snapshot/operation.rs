@@ -3,7 +3,7 @@
 use serde::Serialize;
 use starling_core::causality::VersionVector;
 
-use super::key::{ActorNames, ShownDot};
+use super::dots::{DotNames, ShownDot};
 
 /// One operation, including its retries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -51,8 +51,14 @@ pub struct ShownOperation {
 
 impl ShownOperation {
     #[must_use]
-    pub fn of(operation: Operation, actors: &ActorNames) -> ShownOperation {
-        let context = operation.ending.as_ref().map(|ending| actors.vector(&ending.context));
+    pub fn of(operation: Operation, names: &DotNames) -> ShownOperation {
+        let context = operation.ending.as_ref().map(|ending| names.vector(&ending.context));
         ShownOperation { operation, context: context.unwrap_or_default() }
+    }
+
+    /// The dots of the context, with the key's name.
+    pub(super) fn dots(&mut self) -> impl Iterator<Item = (&str, &mut ShownDot)> {
+        let key = self.operation.key.as_deref().unwrap_or_default();
+        self.context.iter_mut().map(move |dot| (key, dot))
     }
 }

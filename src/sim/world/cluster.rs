@@ -10,7 +10,8 @@ use starling_core::time::Moment;
 
 use super::checkers::Checkers;
 use super::event_queue::{Event, EventQueue};
-use crate::disk::Disk;
+use super::scenario::FOREVER;
+use crate::disk::{CrashOutcome, Disk};
 use crate::fault_filter::FaultFilter;
 use crate::faults::{FaultKind, Swarm};
 use crate::host::{self, CopyState, Host};
@@ -113,7 +114,14 @@ impl Cluster {
         self.trace.disk_closed(index);
         self.queue.discard_held(index);
         self.note(|| {
-            format!("{} {how}; down for {down:?}, unsynced log group: {outcome:?}", host::name(index))
+            let span = if down < FOREVER { format!(", and is down for {down:?}") } else { String::new() };
+            let unsynced = match outcome {
+                CrashOutcome::Idle => "",
+                CrashOutcome::Kept => "; its unsynced writes survive",
+                CrashOutcome::Torn => "; its unsynced writes are torn",
+                CrashOutcome::Lost => "; its unsynced writes are lost",
+            };
+            format!("{} {how}{span}{unsynced}", host::name(index))
         });
         self.queue.push_after(down, Event::Start { host: index });
     }

@@ -157,7 +157,16 @@ fn freeze(cluster: &mut Cluster, index: usize, core: &[usize]) {
     ];
     states.extend(drawn.into_iter().filter(|(_, is_on)| *is_on).map(|(state, _)| state));
     let state = states[cluster.rng.index(states.len())];
-    cluster.note(|| format!("{} stays outside the core: {state:?}", host::name(index)));
+    let how = match state {
+        OutsideState::AsItIs => "keeps its faults",
+        OutsideState::Down => "is down",
+        OutsideState::Paused => "is paused",
+        OutsideState::Apart => "is cut off from them",
+        OutsideState::Deaf => "cannot hear them",
+        OutsideState::Mute => "cannot reach them",
+        OutsideState::Odd => "loses some of its links to them",
+    };
+    cluster.note(|| format!("{} is not among the healed nodes, and {how}", host::name(index)));
     let from_core = core.iter().map(|&other| (other, index));
     let to_core = core.iter().map(|&other| (index, other));
     match state {

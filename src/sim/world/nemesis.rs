@@ -92,7 +92,14 @@ impl Nemesis {
             }
             edit::apply(ring, cluster.replicas, &edits, |_| None).ok().flatten()
         })?;
-        cluster.note(|| format!("{} proposes {next:?}", host::name(index)));
+        cluster.note(|| {
+            format!(
+                "{} proposes ring version {} ({})",
+                host::name(index),
+                next.version().0,
+                next.stage().name()
+            )
+        });
         Some(next)
     }
 

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use starling_protocol::node::Node;
+use starling_core::codec;
+use starling_protocol::node::{Identity, Node};
 use starling_protocol::output::{Notice, Output};
 use starling_protocol::storage::op::MetaKey;
 
@@ -40,7 +41,7 @@ pub(super) fn start(
     host.clock.resume(cluster.queue.now());
     host.clock.restart(cluster.rng.below(1 << 40));
     let rng = cluster.rng.fork();
-    let meta = disk_faults.open_disk(cluster, index)?;
+    let mut meta = disk_faults.open_disk(cluster, index)?;
     let mut known = None;
     // A member with an empty disk has lost its data.
     if let Some(id) = cluster.hosts[index].id.filter(|_| !meta.contains_key(&MetaKey::Identity)) {
@@ -55,6 +56,10 @@ pub(super) fn start(
             cluster.queue.push_after(RETRY_RECOVERY_AFTER, Event::Start { host: index });
             return Ok(Vec::new());
         }
+    }
+    if let Some(node) = cluster.hosts[index].chosen_id.take() {
+        let identity = Identity { node, name: cluster.hosts[index].config.name.clone() };
+        meta.entry(MetaKey::Identity).or_insert_with(|| codec::encode(&identity).into());
     }
     #[cfg(feature = "planted-bugs")]
     let (meta, rng) = cluster.planted.alter_start(index, meta, rng);
@@ -139,19 +144,25 @@ fn trace_notice(cluster: &mut Cluster, index: usize, notice: &Notice) {
     let about = match notice {
         // The exit that follows gets its own line in the trace.
         Notice::NameTaken { .. } | Notice::Retired { .. } => return,
-        Notice::Issued(_) | Notice::Health { .. } => About::Chatter,
+        Notice::Started | Notice::Issued(_) | Notice::Health { .. } => About::Chatter,
         Notice::DeletesExpired(key, _) => About::Key(key),
         _ => About::All,
     };
     cluster.trace.line(cluster.now(), about, || {
-        let name = host::name(index);
-        match notice {
-            Notice::Stopped => format!("{name} has shut down cleanly"),
-            Notice::Ring(ring) => {
-                format!("{name} has ring version {} ({})", ring.version().0, ring.stage().name())
-            }
-            _ => format!("{name} reports {notice:?}"),
-        }
+        let what = match notice {
+            Notice::Serving => "serves requests".to_owned(),
+            Notice::Stopped => "has shut down cleanly".to_owned(),
+            Notice::Ring(ring) => format!("has ring version {} ({})", ring.version().0, ring.stage().name()),
+            Notice::Amnesia => "switches to a new actor".to_owned(),
+            Notice::CorruptionFound { slots, .. } => format!("finds corruption; slots to rebuild: {slots}"),
+            Notice::Rebuilding { slots_left, .. } => format!("is rebuilding; slots left: {slots_left}"),
+            Notice::Rebuilt { records, .. } => format!("has finished rebuilding; records copied: {records}"),
+            Notice::Fenced { .. } => "learns that another process has recovered its identity".to_owned(),
+            Notice::Denied { .. } => "learns that its directory is a stale copy".to_owned(),
+            Notice::Trouble(what) => format!("reports: {what}"),
+            _ => format!("reports {notice:?}"),
+        };
+        format!("{} {what}", host::name(index))
     });
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,8 +16,7 @@ use starling_core::wire::client::Fault;
 use starling_core::wire::tap::Sighting;
 use starling_protocol::tap::Tap;
 use starling_scenario::snapshot::{
-    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot,
-    ZoneSnapshot,
+    self, DotNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot, ZoneSnapshot,
 };
 use starling_scenario::zones::Zones;
 
@@ -25,7 +24,7 @@ use super::cluster::Cluster;
 use super::taps::Taps;
 use crate::clock::micros;
 use crate::host::{self, Host};
-use crate::replay::{Frame, Progress, ReplayOptions};
+use crate::replay::{Frame, ReplayOptions};
 
 /// The virtual time between two snapshots.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -50,15 +49,15 @@ pub(crate) struct Recorder {
     pub(crate) rings: Rings,
     /// A scenario's zones.
     pub(super) zones: Zones,
-    pub(crate) actors: ActorNames,
+    pub(crate) dots: DotNames,
     pub(crate) taps: Taps,
     /// When each scenario step started, in microseconds.
     pub(crate) step_starts: Vec<u64>,
-    /// Why the recorder aborted the run, if it did.
-    pub(crate) error: Option<String>,
+    /// If the recorder aborted the run: how many steps had started, and why.
+    pub(crate) error: Option<(usize, String)>,
     /// A step number, and how long the cluster keeps running before that step.
     pub(crate) pause: Option<(usize, Duration)>,
-    progress: Arc<Progress>,
+    is_cancelled: Arc<AtomicBool>,
     /// For each node and key, the last stored value and its decoded record (`None` if corrupt). Cached
     /// because large values are slow to verify.
     decoded: BTreeMap<(String, Bytes), (StoredValue, Option<Record>)>,
@@ -70,15 +69,14 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     pub(crate) fn new(options: ReplayOptions) -> Recorder {
-        let mut recorder = Recorder { progress: options.progress, ..Recorder::default() };
+        let mut recorder = Recorder { is_cancelled: options.is_cancelled, ..Recorder::default() };
         recorder.taps.follows_gossip = options.follows_gossip;
         recorder
     }
 
     /// Sets time zero for the frames, and the keys that they show.
-    pub(super) fn track(&mut self, origin: Moment, mut keys: Vec<(String, Bytes)>) {
-        keys.truncate(KEYS_MAX);
-        (self.origin, self.taps.names.keys) = (Some(origin), keys);
+    pub(super) fn track(&mut self, origin: Moment, keys: impl IntoIterator<Item = (String, Bytes)>) {
+        (self.origin, self.taps.names.keys) = (Some(origin), keys.into_iter().take(KEYS_MAX).collect());
     }
 
     /// Takes the last frame before a scenario step.
@@ -109,9 +107,8 @@ impl Recorder {
         }
         self.due = cluster.now() + INTERVAL;
         let span = cluster.now().since(Moment::default());
-        self.progress.simulated_ms.store(micros(span) / 1_000, Ordering::Relaxed);
-        let error = if self.progress.is_cancelled.load(Ordering::Relaxed) {
-            "the run was cancelled because another one started".to_owned()
+        let error = if self.is_cancelled.load(Ordering::Relaxed) {
+            "the run was cancelled".to_owned()
         } else if span > SPAN_MAX || self.frames.len() >= FRAMES_MAX {
             format!(
                 "the run is too long to show: the limit is one hour or {FRAMES_MAX} changes; use \
@@ -122,7 +119,7 @@ impl Recorder {
         };
         // Report the error as a violation, because a violation stops a run in any phase.
         cluster.fail(Invariant::NoMalfunction, error.clone());
-        self.error = Some(error);
+        self.error = Some((self.step, error));
     }
 
     pub(super) fn take_frame(&mut self, cluster: &Cluster, even_if_unchanged: bool) {
@@ -140,7 +137,7 @@ impl Recorder {
         let hosts = || cluster.hosts.iter().zip(&names).filter(|(host, _)| host.boot > 0);
         for (host, name) in hosts() {
             let Some(process) = &host.process else { continue };
-            self.actors.learn(process.node.actor(), name);
+            self.dots.learn_actor(process.node.actor(), name);
             if let Some(ring) = process.node.ring() {
                 self.rings.update(ring, cluster.replicas);
             }
@@ -157,12 +154,10 @@ impl Recorder {
             }
             Some(match &decoded.1 {
                 None => Held::unknown("its record is corrupt".to_owned()),
-                Some(record) => Held::of(
-                    &record.shown_at(host.client_time(cluster.now())),
-                    &self.actors,
-                    WriteId::label_of,
-                )
-                .with_ballots_of(record),
+                Some(record) => {
+                    Held::of(&record.shown_at(host.client_time(cluster.now())), &self.dots, WriteId::label_of)
+                        .with_ballots_of(record)
+                }
             })
         };
         let key = |(name, key): &(String, Bytes)| {

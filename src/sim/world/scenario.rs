@@ -7,7 +7,7 @@ mod restarts;
 mod sites;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use starling_core::wire::client::{Answer, Code, Level, Problem, RingRequest};
 use starling_core::wire::insert::Insertion;
 use starling_protocol::storage::op::Stored;
 use starling_scenario::command::{Command, WAIT_DEFAULT};
+use starling_scenario::explain::Replica;
 use starling_scenario::link_faults::LinkFaults;
 use starling_scenario::requests::Requests;
 use starling_scenario::script::{DiskState, SimFault};
@@ -97,6 +98,9 @@ struct SimTarget {
     faults: LinkFaults,
     zones: Zones,
     names: Vec<String>,
+    /// The IDs for the nodes that steps add.
+    ids: VecDeque<NodeId>,
+    first_replica: usize,
     /// The membership changes that the scenario has requested.
     wanted: RingRequest,
     requests: Requests,
@@ -111,9 +115,10 @@ impl SimTarget {
         // A node whose directory is moved aside should come back quickly, whatever the seed.
         world.cluster.swarm.span_max = Duration::from_secs(1);
         let initial_members = usize::from(scenario.nodes);
-        let zones = scenario.initial_zones();
+        let (zones, mut ids) = (scenario.initial_zones(), VecDeque::from(scenario.ids.clone()));
         for (index, host) in world.cluster.hosts.iter_mut().enumerate() {
             host.config.found = (index < initial_members).then_some(scenario.nodes);
+            host.chosen_id = ids.pop_front_if(|_| index < initial_members);
             host.config.zone = zones.of(&host::name(index)).cloned().unwrap_or_default();
         }
         SimTarget {
@@ -122,6 +127,8 @@ impl SimTarget {
             faults: LinkFaults::default(),
             zones,
             names: scenario.names(),
+            ids,
+            first_replica: scenario.first_replica,
             wanted: RingRequest::QUESTION,
             requests: Requests::default(),
             replies: Rc::default(),
@@ -241,13 +248,26 @@ impl SimTarget {
                 let host = &self.world.cluster.hosts[*host];
                 host.boot > *boot && host.is_listening()
             };
-            if hosts.iter().zip(&boots).all(is_there) {
+            let Some((&host, _)) = hosts.iter().zip(&boots).find(|pair| !is_there(*pair)) else {
                 return Ok(());
-            }
+            };
             if self.world.cluster.now() >= deadline || !self.world.cluster.is_ok() {
-                return Err("a node failed to start".to_owned());
+                return Err(format!("{} failed to start: {}", host::name(host), self.why_not_started(host)));
             }
             self.world.run_for(Duration::from_millis(1));
+        }
+    }
+
+    fn why_not_started(&self, index: usize) -> &'static str {
+        let host = &self.world.cluster.hosts[index];
+        if !self.world.cluster.is_ok() {
+            "the run was aborted"
+        } else if host.process.is_none() && host.needs_rebuild {
+            "it has lost its disk, and can be recovered only while a majority of the members is running"
+        } else if host.has_hung_disk {
+            "its disk is hung"
+        } else {
+            "it exits during startup; `--trace faults` shows why"
         }
     }
 }
@@ -264,6 +284,18 @@ impl ScenarioTarget for SimTarget {
     fn replicas_of(&mut self, key: &[u8]) -> Vec<NodeId> {
         let view = self.world.cluster.hosts.first_view();
         view.map(|view| view.slot(Slot::of_key(key)).read_set().to_vec()).unwrap_or_default()
+    }
+
+    fn holders_of(&mut self, key: &[u8]) -> Vec<Replica> {
+        let cluster = &self.world.cluster;
+        let holders = cluster.hosts.newest_view().map(|view| view.holders(Slot::of_key(key)).to_vec());
+        let replica = |node| {
+            let host = cluster.hosts.index_of(node);
+            let is_running = |host: usize| cluster.hosts[host].is_listening() && !cluster.is_paused(host);
+            let name = host.map_or_else(|| node.to_string(), host::name);
+            Replica { node, name, is_running: host.is_some_and(is_running) }
+        };
+        holders.into_iter().flatten().map(replica).collect()
     }
 
     fn name(&mut self, node: NodeId) -> String {
@@ -397,7 +429,9 @@ impl ScenarioTarget for SimTarget {
     }
 
     fn send(&mut self, number: usize, request: TargetRequest) {
-        let replicas = self.replicas_of(request.operation.key());
+        let mut replicas = self.replicas_of(request.operation.key());
+        let first = self.first_replica % replicas.len().max(1);
+        replicas.rotate_left(first);
         let (via, hosts) = (self.hosts(request.via.as_slice()), &self.world.cluster.hosts);
         let seeds = via.into_iter().chain(hosts.indexes_of(&replicas)).chain(0..hosts.len()).collect();
         let mut connector = self.world.clients.workload.connector(Plan {
@@ -437,9 +471,9 @@ impl ScenarioTarget for SimTarget {
         Some(hosts.into_iter().map(held).collect())
     }
 
-    fn before_step(&mut self, number: usize, keys: Vec<(String, Bytes)>) {
+    fn before_step(&mut self, number: usize, keys: &BTreeMap<String, Bytes>) {
         let Some(recorder) = &mut self.world.recorder else { return };
-        recorder.track(self.began, keys);
+        recorder.track(self.began, keys.iter().map(|(name, key)| (name.clone(), key.clone())));
         if let Some((_, span)) = recorder.pause.take_if(|(before, _)| *before == number) {
             self.world.run_for(span);
         }

@@ -61,7 +61,16 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
 
     browser.click("#show-simulator");
     browser.click("#run-seed");
-    browser.sees("#guide-title", "starling sim --seed 7");
+    browser.sees("#guide-title", "starling sim --seed 75277");
+    // The first example has five nodes and a few faults, in plain words.
+    assert_eq!(browser.count(".node"), 5);
+    let events = browser.evaluate("steps.textContent");
+    let events = events.as_str().unwrap();
+    assert!(
+        events.contains("partition for") && events.contains("crashes") && browser.count("#steps li") < 60,
+        "{events}"
+    );
+    assert!(!events.contains(char::is_uppercase) && !events.contains(['{', '_']), "{events}");
     eventually("the replay is well into the faults", || {
         browser.press(RIGHT);
         browser.evaluate("time.valueAsNumber > 30000") == true

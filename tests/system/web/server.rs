@@ -67,3 +67,17 @@ fn page_is_enabled_by_a_command_or_in_a_detached_lab() {
     place.run(&["lab", "--dir", &dir, "stop"]).ok();
     assert!(detached.out.contains(&address.ok().out), "{detached:?}");
 }
+
+#[test]
+fn many_people_can_run_a_scenario_at_once() {
+    let lab = WebLab::start("1");
+    let (server, token) = lab.address.strip_prefix("http://").unwrap().split_once("/#").unwrap();
+    let headers = [&*format!("Host: {server}"), &*format!("Authorization: Bearer {token}")];
+    let run = || send(server, "POST /api/scenario", &headers, "nodes 1\nat 1s put k v");
+    std::thread::scope(|scope| {
+        for person in Vec::from_iter((0..12).map(|_| scope.spawn(run))) {
+            let response = person.join().unwrap();
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        }
+    });
+}

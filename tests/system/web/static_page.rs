@@ -2,7 +2,7 @@
 //! `deploy/course/build` has written.
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use flate2::Compression;
@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 
 use serde_json::json;
 
-use super::{cause_a_split_brain, pictures};
+use super::{cause_a_split_brain, claims, form, history, pictures};
 use crate::browser::{Browser, ENTER};
 use crate::program::{Place, is_available};
 
@@ -56,15 +56,33 @@ fn compressed_bytes(path: &Path) -> usize {
     gzip.finish().unwrap().len()
 }
 
+fn built_page() -> Option<PathBuf> {
+    let directory = std::env::var_os("STARLING_COURSE");
+    let remedy = "run deploy/course/build, and set STARLING_COURSE=target/course";
+    is_available(directory.is_some(), "the static page", remedy)
+        .then(|| Path::new(&directory.unwrap()).canonicalize().unwrap())
+}
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn static_page_passes_the_tests_of_the_form_the_claims_and_the_history() {
+    let (Some(directory), Some(browser)) = (built_page(), Browser::start()) else { return };
+    let site = Site::serve(&directory);
+    pictures::use_screen(&browser, pictures::LAPTOP);
+    for test in [
+        form::agrees_with_the_picture,
+        form::warns_exactly_if_the_put_fails,
+        claims::are_true,
+        history::keeps_every_view,
+    ] {
+        test(&browser, &|query| format!("{}?{query}", site.url));
+    }
+}
+
 #[test]
 #[ignore = "runs in .ci/full"]
 fn static_page_runs_lessons_experiments_and_seeds_like_the_binary() {
-    let directory = std::env::var_os("STARLING_COURSE");
-    let remedy = "run deploy/course/build, and set STARLING_COURSE=target/course";
-    if !is_available(directory.is_some(), "the static page", remedy) {
-        return;
-    }
-    let directory = Path::new(&directory.unwrap()).canonicalize().unwrap();
+    let Some(directory) = built_page() else { return };
     let size = compressed_bytes(&directory);
     assert!(size < COMPRESSED_BYTES_MAX, "{size} bytes");
     let Some(browser) = Browser::start() else { return };
@@ -90,6 +108,10 @@ fn static_page_runs_lessons_experiments_and_seeds_like_the_binary() {
     browser.open(&site.url);
     browser.sees("#key-marks", "replica");
     cause_a_split_brain(&browser, || {});
+    browser.go("refresh");
+    browser.sees("#key-marks", "apple | bread");
+    browser.click("#start-over");
+    browser.sees("#key-state", "The key has no value");
 
     browser.open(&format!("{}?lesson=hinted-handoff&step=3", site.url));
     browser.sees("#sequence", "hint apple");

@@ -5,7 +5,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 
 use async_std::channel::Sender;
-use starling_lab::process::CLOCK_FILE_VARIABLE;
+use starling_core::id::NodeId;
+use starling_lab::process::{CLOCK_FILE_VARIABLE, NODE_ID_VARIABLE};
 use starling_server::LabTap;
 
 /// Asks the node to stop when stdin reaches EOF. A lab passes a socket as stdin, and the node then also reports its
@@ -26,6 +27,11 @@ pub(super) fn watch_stdin(stop: Sender<()>) -> Option<LabTap> {
         close();
     });
     None
+}
+
+/// The ID that the lab has chosen for this node, to replay a saved session on the same ring.
+pub(super) fn chosen_id() -> Option<NodeId> {
+    std::env::var(NODE_ID_VARIABLE).ok()?.parse().ok().map(NodeId)
 }
 
 fn stdin_socket() -> Option<OwnedFd> {

@@ -41,7 +41,7 @@ function callWorker(name, body = "", signal = undefined) {
   });
 }
 
-/** @param {string} name @param {string | Blob} [body] @param {AbortSignal} [signal] @returns {Promise<any>} */
+/** @param {string} name @param {string | ArrayBuffer} [body] @param {AbortSignal} [signal] @returns {Promise<any>} */
 export function call(name, body, signal) {
   return (isStatic ? callWorker : callLab)(name, body, signal);
 }

@@ -37,6 +37,9 @@ export const dialog = (id) => /** @type {HTMLDialogElement} */ (byId(id));
 /** @type {Map<string, string>} */
 const shown = new Map();
 
+/** Makes `update` rebuild every element, because their event handlers may refer to a source that is gone. */
+export const forgetShown = () => shown.clear();
+
 /**
  * Rebuilds the children of an element if `data` has changed. The focus stays on the child with the same `data-id`,
  * or else moves to the first child that has one.

@@ -30,9 +30,10 @@ function vanished(frames) {
       known.set(node, copy);
       return gone.map((sibling) => ({ sibling, node, index, keptRunning }));
     });
-    return dropped.filter(({ sibling: { dot }, keptRunning }) => {
+    return dropped.filter(({ sibling: { dot, value }, keptRunning }) => {
       const isRunningWith = copies.some(({ copy, isRunning }) => isRunning && covers(copy.version_vector, dot));
-      if (keptRunning && !isRunningWith) collected.push(dot);
+      // A replica that has missed the end of a GC round keeps the tombstone, but no longer needs it.
+      if (keptRunning && (value === null || !isRunningWith)) collected.push(dot);
       return state.history[index].snapshot.nodes.every(({ name }) => {
         const copy = known.get(name);
         return copy && !covers(copy.version_vector, dot);

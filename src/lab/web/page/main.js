@@ -26,6 +26,7 @@ import "./picture/key-marks.js";
 import "./picture/key-state.js";
 import "./picture/ring.js";
 import "./picture/zones.js";
+import "./repeats.js";
 import "./tooltip.js";
 import { isStatic } from "./api.js";
 import { byId, dialog, input, onSubmit, setText } from "./dom.js";
@@ -36,7 +37,7 @@ import { onPlainClick, urlOf, visit } from "./routes.js";
 import { keepPolling, showLive } from "./sources/live.js";
 import { openSeed } from "./sources/seed.js";
 import { cancel, report } from "./sources/simulation.js";
-import { openFile, openSandbox, openTour } from "./sources/tour.js";
+import { openFile, openSandbox, openTour, reopenFile } from "./sources/tour.js";
 import { change, isExperiment, state, subscribe } from "./store.js";
 
 /** Shows the view that the URL names. */
@@ -44,15 +45,20 @@ async function route() {
   const query = new URLSearchParams(location.search);
   for (const open of document.querySelectorAll("dialog")) open.close();
   cancel();
+  state.isLeaving = true;
   const { lessons, scenarios } = await loadCatalog();
   const [name, seed] = [query.get("lesson") ?? query.get("scenario"), query.get("seed")];
   const entries = query.has("lesson") ? lessons : scenarios;
   const entry = entries.find((entry) => entry.name === name);
-  if (entry) return openTour(entry, Math.trunc(Number(query.get("step"))) || 0);
-  if (seed) return openSeed(seed);
+  if (entry) return openTour(entry);
+  const us = Math.round(Number(query.get("at")) * 1e6);
+  if (seed) return openSeed(seed, { key: query.get("key") ?? "", us: us > 0 ? us : undefined });
+  if (query.has("file") && history.state?.original) return reopenFile();
   const isWelcome = !query.has("experiment");
-  if (isExperiment()) change({ isWelcome });
+  if (isExperiment()) change({ isWelcome, isLeaving: false });
   else await (isStatic ? openSandbox : showLive)(isWelcome);
+  state.source?.bookmark();
+  if (query.has("file")) setText("problem", `A link cannot hold a file. Open ${query.get("file")} under Simulator.`);
   if (name) setText("problem", `There is no lesson or scenario named "${name}".`);
 }
 
@@ -92,12 +98,13 @@ document.addEventListener("keydown", (event) => {
   );
   if (isExperiment() || isTaken || event.altKey || event.metaKey || event.ctrlKey) return;
   const by = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
-  if (by) state.source?.move?.(by);
+  // A held key must not skip a question.
+  if (by && !(event.repeat && by > 0 && document.getElementById("choices"))) state.source?.move?.(by);
 });
 
 onSubmit("seed-form", () => {
   dialog("simulator").close();
-  openSeed(input("seed").value);
+  openSeed(input("seed").value, { isNewEntry: true });
 });
 
 input("scenario-file").addEventListener("change", () => {
@@ -105,7 +112,7 @@ input("scenario-file").addEventListener("change", () => {
   // Reset the input, so that the same file can be opened again after an edit.
   input("scenario-file").value = "";
   dialog("simulator").close();
-  if (file) openFile(file);
+  if (file) openFile(file).catch(report);
 });
 
 byId("theme").addEventListener("click", () => {
@@ -122,7 +129,6 @@ addEventListener("popstate", () => route().catch(report));
 
 if (isStatic) {
   setText("loading", "Loading the simulator…");
-  input("seed").value = "7";
   setText("seed-help", "A seed is any number. It determines the cluster, all faults and all requests.");
 } else {
   keepPolling();

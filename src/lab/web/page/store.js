@@ -1,5 +1,6 @@
 // The state that the picture and the panels draw from.
 
+import { forgetShown } from "./dom.js";
 import { recall } from "./preferences.js";
 
 /** The state that belongs to one data source. It is reset when the source changes, so that nothing leaks. */
@@ -22,7 +23,7 @@ const fresh = () => ({
   flights: [],
   /** Indexed by the placement numbers in snapshots. @type {Placement[]} */
   placements: [],
-  /** The key that the page follows. */
+  /** The key that the page follows, and that the request form uses. */
   key: "cart",
   /** The names of the selected nodes. @type {string[]} */
   selected: [],
@@ -30,6 +31,8 @@ const fresh = () => ({
   slot: null,
   /** The client that the request form acts for. */
   client: "alice",
+  /** The consistency level of the request form: "one", "majority", "all", "sloppy" or a number. */
+  level: "one",
   /**
    * The nodes that the user connected clients to. Each choice holds until the client's next operation.
    * @type {Map<string, { node: string, afterUs: number | undefined }>}
@@ -56,6 +59,8 @@ const fresh = () => ({
   /** Whether the first screen is shown instead of the panels. */
   isWelcome: false,
   showsGossip: false,
+  /** Whether the URL already names another view. */
+  isLeaving: false,
 });
 
 export const state = fresh();
@@ -89,7 +94,10 @@ export function change(changes) {
 }
 
 /** @param {Source} source @param {Partial<typeof state>} changes */
-export const switchTo = (source, changes = {}) => change({ ...fresh(), source, ...changes });
+export function switchTo(source, changes = {}) {
+  forgetShown();
+  change({ ...fresh(), source, ...changes });
+}
 
 /** @param {string} key */
 export function follow(key) {

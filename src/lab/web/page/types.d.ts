@@ -26,7 +26,7 @@ type Ring = { version: number; stage: string; placement: number; next: number | 
 type Placement = { members: string[]; owners: string };
 type Key = { name: string; slot: number; held: Record<string, Held | undefined> };
 type Sibling = { dot: Dot; value: string | null };
-type Dot = { actor: string; millis: number; counter: number };
+type Dot = { actor: string; millis: number; counter: number; number: number };
 type Traffic = { done: number; failed: number; p50_us: number | null; p99_us: number | null };
 type Reply = { out: string; err: string; ok: boolean };
 type Frame = { at_us: number; snapshot: Snapshot };
@@ -115,7 +115,7 @@ interface Run {
   messages: Message[];
   is_truncated: boolean;
   operations: Operation[];
-  steps: { from_us: number; until_us: number; frame: number; operation: number | null }[];
+  steps: { from_us: number; until_us: number; frame: number; operation: number | null; failures: string[] }[];
   step_error: string | null;
   events: { at_us: number; text: string }[];
   traffic: Traffic[];
@@ -142,6 +142,8 @@ interface Source {
   quote(words: string[]): string[];
   /** Called when the followed key or the gossip switch has changed. */
   refresh(): void;
+  /** Stores the view in the browser's history, so that Reload and Back return to it. */
+  bookmark(): void;
   /** Called for the buttons Back (-1) and Next (1). */
   move?(by: number): void;
 }

@@ -1,5 +1,5 @@
-// Version vectors in textbook form. Starling's entries are timestamps; the page numbers them 1, 2, 3 per actor.
-// Ballots are numbered in the same way.
+// Version vectors in textbook form. Starling's entries are timestamps, which the lab numbers 1, 2, 3 per actor.
+// The page numbers ballots in the same way.
 
 import { html, svg } from "./dom.js";
 import { followedKey, hue, state } from "./store.js";
@@ -23,50 +23,14 @@ export const hasReplaced = ({ version_vector, siblings }, dot) =>
 /** The entries in which one vector is ahead of another. @param {Dot[]} vector @param {Dot[]} other */
 export const ahead = (vector, other) => vector.filter((dot) => !covers(other, dot));
 
-/** Every dot that a source has shown, sorted, by key and actor. @type {WeakMap<Source, Map<string, Dot[]>>} */
-const known = new WeakMap();
-
-/** @param {string} key @param {string} actor */
-function dotsOf(key, actor) {
-  const source = /** @type {Source} */ (state.source);
-  const lists = known.get(source) ?? new Map();
-  const dots = /** @type {Dot[]} */ (lists.get(`${actor} ${key}`) ?? []);
-  known.set(source, lists.set(`${actor} ${key}`, dots));
-  return dots;
-}
-
-/** The position of a dot among its actor's dots. Adds it if it is new. @param {string} key @param {Dot} dot */
-function numberOf(key, dot) {
-  const dots = dotsOf(key, dot.actor);
-  const before = dots.findLastIndex((other) => order(other, dot) < 0) + 1;
-  if (order(dots[before], dot) !== 0) dots.splice(before, 0, dot);
-  return before + 1;
-}
-
-/** Numbers the writes in these frames and operations. @param {Frame[]} frames @param {Operation[]} operations */
-export function learn(frames, operations) {
-  for (const { name, held } of frames.flatMap(({ snapshot }) => snapshot.keys)) {
-    for (const dot of Object.values(held).flatMap((copy) => copy?.version_vector ?? [])) numberOf(name, dot);
-    for (const ballot of Object.values(held).flatMap((copy) => [copy?.promised, copy?.accepted])) {
-      if (ballot) ballotsOf(name).add(ballot);
-    }
-  }
-  for (const { key, context } of operations) for (const dot of context) numberOf(key ?? "", dot);
-}
-
-/** Discards the numbers, because the source has switched to another run. */
-export function forget() {
-  for (const numbers of [known, knownBallots]) if (state.source) numbers.delete(state.source);
-}
-
 /** @param {Dot} dot */
-export const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
+export const dotText = (dot) => `${dot.actor}: ${dot.number}`;
 
 /** The colour of the node that coordinated a write. @param {Dot} dot */
 export const dotHue = ({ actor }) => hue(actor.replace(/\.\d+$/, ""));
 
 /** @param {Dot} dot */
-export const writeText = (dot) => `write ${numberOf(state.key, dot)} of ${dot.actor}`;
+export const writeText = (dot) => `write ${dot.number} of ${dot.actor}`;
 
 /** @param {Dot[]} vector */
 export const vectorText = (vector) => `{${vector.map(dotText).join(", ")}}`;
@@ -84,6 +48,20 @@ function ballotsOf(key) {
   const ballots = /** @type {Set<string>} */ (sets.get(key) ?? new Set());
   knownBallots.set(source, sets.set(key, ballots));
   return ballots;
+}
+
+/** Adds the ballots in these frames. @param {Frame[]} frames */
+export function learn(frames) {
+  for (const { name, held } of frames.flatMap(({ snapshot }) => snapshot.keys)) {
+    for (const ballot of Object.values(held).flatMap((copy) => [copy?.promised, copy?.accepted])) {
+      if (ballot) ballotsOf(name).add(ballot);
+    }
+  }
+}
+
+/** Discards the ballots, because the source has switched to another run. */
+export function forget() {
+  if (state.source) knownBallots.delete(state.source);
 }
 
 /** Adds the ballots of these messages, and returns all ballots of the followed key in ascending order. @param {Message[]} messages */
@@ -114,7 +92,7 @@ export function dotTip(dot) {
   if (isAnonymous(dot))
     return `A Paxos ballot, or a write of a node that has since restarted. Its timestamp is ${time}.`;
   const run = start ? ` in its run ${start} (a node gets a new entry at every start)` : "";
-  return `Write ${numberOf(state.key, dot)} coordinated by ${node}${run}. Stored as the timestamp ${time}.`;
+  return `Write ${dot.number} coordinated by ${node}${run}. Stored as the timestamp ${time}.`;
 }
 
 /** Whether some replica that has the key is behind in this entry. @param {Dot} dot */

@@ -8,7 +8,7 @@ use starling_core::ring::edit::RingEdit;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
 use starling_core::wire::client::{Health, Request};
 use starling_protocol::node::Node;
-use starling_scenario::command::Command;
+use starling_scenario::command::{Command, queue_edits};
 
 use super::super::cluster::Cluster;
 use super::super::{Event, World};
@@ -99,15 +99,12 @@ impl SimTarget {
                 let new = self.start_new(new.as_deref(), self.zones.of(old).cloned(), false)?;
                 vec![RingEdit::Replace { old: member, new, is_lost }]
             }
-            Command::Replicas(count) => {
-                self.wanted.edits.retain(|edit| !edit.sets_replicas());
-                vec![RingEdit::Replicas(*count)]
-            }
+            Command::Replicas(count) => vec![RingEdit::Replicas(*count)],
             _ => Vec::new(),
         };
         let before =
             self.world.cluster.hosts.newest_ring().map_or(RingVersion::FIRST, VersionedRing::version);
-        self.wanted.edits.extend(edits);
+        queue_edits(&mut self.wanted.edits, edits);
         self.wanted.since = before;
         let deadline = self.world.cluster.now() + BEGIN_MAX;
         let has_begun =
@@ -189,6 +186,7 @@ impl SimTarget {
         if self.is_member(host) {
             return Err(format!("{} is already in the cluster", host::name(host)));
         }
+        self.world.cluster.hosts[host].chosen_id = self.ids.pop_front();
         self.world.cluster.hosts[host].config.joins = joins;
         self.world.cluster.hosts[host].config.zone =
             self.zones.add_node(&host::name(host), zone).unwrap_or_default();

@@ -5,7 +5,7 @@ import { plainResponse } from "../message-text.js";
 import { drawSteps } from "../panels/steps.js";
 import { shows } from "../parts.js";
 import { prose } from "../prose.js";
-import { onPlainClick, urlOf } from "../routes.js";
+import { currentQuery, onPlainClick, urlOf } from "../routes.js";
 import { findings } from "../sources/simulation.js";
 import { catalog, finish, finished, link } from "./catalog.js";
 import { drawMapMerge } from "./map-merge.js";
@@ -48,6 +48,9 @@ function explain(source) {
         html("b", {}, question.choices[answer]),
       ),
     sentence(explanation),
+    ...source.current.run.steps[source.step - 1].failures.map((failure) =>
+      html("p", { class: "failure bad" }, html("b", {}, "Failed: "), failure),
+    ),
     Boolean(question?.options.length) && drawOptions(source),
     drawMapMerge(source.current.run, source.step),
     source.step > source.shared &&
@@ -65,7 +68,6 @@ function explain(source) {
 function responseOf({ current: { run } }, index) {
   const { operation, until_us } = run.steps[index];
   const ending = run.operations[operation ?? -1]?.ending;
-  if (run.step_error && index === run.steps.length - 2) return ` → failed: ${run.step_error}`;
   return ending ? ` → ${ending.at_us > until_us ? "later: " : ""}${plainResponse(ending.response)}` : "";
 }
 
@@ -107,13 +109,13 @@ function conclude({ tour, entry, current }) {
 
 /** @param {TourSource} source */
 function drawMarks(source) {
-  const { tour, step, steps, entry, isBranch } = source;
+  const { tour, step, steps, isBranch } = source;
   const count = steps + (isBranch ? 1 : 2);
-  update("marks", [entry?.name, count, step, isBranch], () =>
+  update("marks", [count, step, isBranch], () =>
     Array.from({ length: count }, (_, number) => {
       const label = number === 0 ? "Introduction" : number > steps ? "Conclusion" : `Step ${number}`;
       const attributes = {
-        href: urlOf({ ...Object.fromEntries(new URLSearchParams(location.search)), step: String(number) }),
+        href: urlOf({ ...currentQuery(), step: String(number) }),
         "data-id": number,
         "aria-label": label,
         "aria-current": number === step && "step",
@@ -166,9 +168,10 @@ export function drawTour(source) {
       link({ lesson: catalog.lessons[0].name }, { class: "button" }, "Start with lesson 1"),
     isEnd && lesson >= 0 && link({ experiment: "" }, { class: "button" }, "Experiment on your own"),
   ]);
-  const items = tour.steps
-    .slice(0, steps)
-    .map(({ command }, index) => [command, index < source.shownSteps ? responseOf(source, index) : ""]);
+  const items = tour.steps.slice(0, steps).map(({ command }, index) => {
+    const { failures } = source.current.run.steps[index];
+    return [command, index < source.shownSteps ? [responseOf(source, index), ...failures].join(" ✕ ") : ""];
+  });
   drawSteps(items, step - 1, (item) => source.go(item + 1, "play"));
   if (source.kind === "tour") showSubject();
 }

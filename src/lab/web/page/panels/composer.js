@@ -1,12 +1,14 @@
 // The request form: puts, gets and deletes the followed key as one of the clients, and says what a put would replace.
+// The store has its key, client, node and level; the fields only show them.
 
 import { CAST, client, displayName } from "../clients.js";
 import { copies, replicas, valueText } from "../copies.js";
 import { abridged, button, byId, html, input, onSubmit, setText, update } from "../dom.js";
-import { isCut, isRunning } from "../network.js";
+import { replicasOf } from "../placement.js";
 import { prose, value } from "../prose.js";
-import { change, follow, isExperiment, members, state, subscribe } from "../store.js";
-import { covers, hasReplaced } from "../vectors.js";
+import { obstacle } from "../reach.js";
+import { change, follow, followedKey, isExperiment, members, state, subscribe } from "../store.js";
+import { ahead, covers, hasReplaced } from "../vectors.js";
 import { failure, replyText, run } from "./console.js";
 
 const VALUES = ["milk", "apple", "bread", "cheese", "mango", "peach", "olive", "melon"];
@@ -28,28 +30,19 @@ function suggestValue() {
   if (input("value").value !== suggestion) input("value").value = suggestion;
 }
 
-/** Why the client's next write would not commit, or "" if nothing is in its way. @param {string} node */
-function obstacle(node) {
-  if (!isRunning(node)) return `${node} is not running, so it cannot answer.`;
-  const all = replicas().filter(({ role }) => role !== "new replica");
-  const reached = all.filter((copy) => isRunning(copy.node) && !isCut(node, copy.node) && !isCut(copy.node, node));
-  const level = input("level").value;
-  const needed = { majority: Math.floor(all.length / 2) + 1, all: all.length }[level] ?? (Number(level) || 1);
-  if (reached.length >= needed || !all.length) return "";
-  return `${node} can reach ${reached.length} of the ${all.length} replicas, and needs ${needed}.`;
-}
-
 /** Says which values a put would replace, and which it would keep as siblings. */
 function preview() {
   const { name, node, context, last } = client(state.client);
   const records = copies().flatMap(({ held }) => held ?? []);
-  const siblings = records
-    .flatMap((held) => held.siblings)
-    .filter(({ dot }) => !records.some((held) => hasReplaced(held, dot)));
   /** @param {boolean} isSeen */
-  const values = (isSeen) => [
-    ...new Set(siblings.flatMap(({ dot, value }) => (value !== null && covers(context, dot) === isSeen ? value : []))),
-  ];
+  const values = (isSeen) => {
+    // The client still has a value in mind if only a write that it has not seen has replaced it.
+    const known = records.filter((held) => !isSeen || !ahead(held.version_vector, context).length);
+    const siblings = records
+      .flatMap((held) => held.siblings)
+      .filter(({ dot }) => covers(context, dot) === isSeen && !known.some((held) => hasReplaced(held, dot)));
+    return [...new Set(siblings.flatMap(({ value }) => value ?? []))];
+  };
   const onKey = state.operations.filter(({ key }) => key === state.key);
   const isOwn = (/** @type {string} */ text) =>
     onKey.some((operation) => operation.client === name && operation.request === `put ${text}`);
@@ -63,7 +56,7 @@ function preview() {
     // A snapshot does not say whether the key is a counter.
     isPlain:
       !onKey.some(({ request }) => request.startsWith("increment")) && !copies().some(({ held }) => held?.promised),
-    warning: node ? obstacle(node) : "",
+    warning: node ? obstacle(node, followedKey()) : "",
   };
 }
 
@@ -74,6 +67,9 @@ const valueList = (texts) =>
 function drawPreview() {
   const { who, isWaiting, seen, unseen, uncovered, isPlain, warning } = preview();
   if (isWaiting) return setText("preview", `${who} is waiting for the response.`, "muted");
+  if (!followedKey() && (state.source?.kind === "live" || state.operations.some(({ key }) => key === state.key))) {
+    return setText("preview", "The copies of this key are not known.", "muted");
+  }
   if (copies().some(({ held }) => held?.is_map)) {
     return setText("preview", "This key is a map, so it refuses a plain put. Use the command map put.", "muted");
   }
@@ -96,19 +92,12 @@ let shownConditions = "";
 let shown = { key: "", source: state.source };
 
 subscribe(() => {
-  if (shown.source !== state.source) {
-    [suggestion, used, input("value").value, input("level").value] = [
-      "",
-      new Set(),
-      "",
-      state.isGradual ? "majority" : "one",
-    ];
-  }
-  if (shown.key !== state.key || shown.source !== state.source) {
-    shown = { key: state.key, source: state.source };
-    input("key").value = state.key;
-    setText("key-answer", "");
-  }
+  if (shown.source !== state.source) [suggestion, used, input("value").value] = ["", new Set(), ""];
+  if (shown.key !== state.key || shown.source !== state.source) setText("key-answer", "");
+  shown = { key: state.key, source: state.source };
+  // The field may be empty while the user replaces the key. The form cannot be sent then.
+  const isCleared = input("key").value === "" && document.activeElement === input("key");
+  if (input("key").value !== state.key && !isCleared) input("key").value = state.key;
   // An old error would be misleading once the cluster has changed.
   const conditions = JSON.stringify([state.snapshot.faults, members().map(({ process }) => process)]);
   if (conditions !== shownConditions && byId("key-answer").querySelector(".bad")) setText("key-answer", "");
@@ -128,6 +117,8 @@ subscribe(() => {
     ),
   );
   const [names, { node }] = [members().map((member) => member.name), client(state.client)];
+  // The first snapshot of the live nodes may not have arrived yet.
+  for (const verb of ["put", "get", "delete"]) input(verb).disabled = !node;
   const holders = replicas().map((copy) => copy.node);
   update("via", [names, holders, node, state.client], () =>
     names.map((name) =>
@@ -138,10 +129,11 @@ subscribe(() => {
       ),
     ),
   );
-  const count = replicas().filter(({ role }) => role !== "new replica").length;
+  const count = Math.max(replicasOf(0).length, Number(state.level) || 0);
   update("counts", count, () =>
     Array.from({ length: count }, (_, at) => html("option", { value: at + 1 }, `r=${at + 1}, w=${at + 1}`)),
   );
+  if (input("level").value !== state.level) input("level").value = state.level;
   const keys = state.snapshot.keys.map((key) => key.name);
   update("keys", keys, () => keys.map((value) => html("option", { value })));
   suggestValue();
@@ -152,24 +144,21 @@ composer.addEventListener(
   "toggle",
   () => composer.open !== state.isComposing && change({ isComposing: composer.open }),
 );
-input("level").addEventListener("change", drawPreview);
-input("key").addEventListener("change", () => follow(input("key").value));
+input("level").addEventListener("change", () => change({ level: input("level").value }));
+input("key").addEventListener("input", () => follow(input("key").value));
+input("key").addEventListener("blur", () => input("key").value || change({}));
 
 input("via").addEventListener("change", () => {
   const choice = { node: input("via").value, afterUs: client(state.client).latestUs };
   change({ connections: new Map(state.connections).set(state.client, choice) });
 });
 
-// Enter in this field selects the key to follow. It must not submit the form, which would write the key.
-input("key").addEventListener("keydown", (event) => {
-  if (event.key !== "Enter") return;
-  event.preventDefault();
-  follow(input("key").value);
-});
+// Enter in this field must not submit the form, which would write the key.
+input("key").addEventListener("keydown", (event) => event.key === "Enter" && event.preventDefault());
 
 /** @param {Source} source @param {string} verb */
 async function operate(source, verb) {
-  const [key, text, via, level] = ["key", "value", "via", "level"].map((id) => input(id).value);
+  const [{ key, level }, text, via] = [state, input("value").value, client(state.client).node];
   const words = [verb, ...source.quote(verb === "put" ? [key, text] : [key]), "via", via];
   if (level !== "majority" && level !== "sloppy") words.push(`${verb === "get" ? "r" : "w"}=${level}`);
   if (level === "sloppy" && verb !== "get") words.push("sloppy");
@@ -182,10 +171,16 @@ async function operate(source, verb) {
   return reply;
 }
 
+/** The requests that have no response yet. Sending one again would write its value twice. */
+const inFlight = new Set();
+
 onSubmit("key-form", async ({ submitter }) => {
   const { source } = state;
-  if (!source || !submitter) return;
+  const request = JSON.stringify([submitter?.id, state.client, state.key, input("value").value]);
+  if (!source || !submitter || inFlight.has(request)) return;
+  inFlight.add(request);
   setText("key-answer", "running…", "muted");
   const reply = await operate(source, submitter.id).catch(failure);
+  inFlight.delete(request);
   if (state.source === source) setText("key-answer", `Last response: ${replyText(reply)}`, reply.ok ? "muted" : "bad");
 });

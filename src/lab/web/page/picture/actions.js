@@ -54,10 +54,7 @@ function draw() {
   );
   update("actions", actions(), () =>
     actions().map(({ command, title }) => {
-      /** @param {MouseEvent} event */
-      const click = (event) => {
-        // The first click replaces the buttons, so the second click of a double click would hit a different one.
-        if (event.detail > 1) return;
+      const click = () => {
         byId("tooltip").hidden = true;
         change({ selected: [] });
         runOnCluster(command);
@@ -74,6 +71,3 @@ function draw() {
 
 subscribe(draw);
 byId("amounts").addEventListener("input", draw);
-
-// Ignore auto-repeat, or holding Enter would also press the button that is focused next.
-byId("actions").addEventListener("keydown", (event) => event.repeat && event.key === "Enter" && event.preventDefault());

@@ -20,7 +20,8 @@ function lastOperation(operation) {
   if (!operation) return "";
   const { request, condition, ending } = operation;
   if (request === "get" && ending?.verdict === "ok") {
-    const values = ending.response.replace(/^\d+ values: |: it was deleted|, after .* s$| {2}\(.*$/g, "");
+    if (ending.response.startsWith("no value: it was deleted")) return "got a tombstone";
+    const values = ending.response.replace(/^\d+ values: |, after .* s$| {2}\(.*$/g, "");
     return abridged(`got ${values}`, LINE_CHARS_MAX);
   }
   const text = condition

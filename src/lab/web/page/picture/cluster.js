@@ -48,7 +48,7 @@ function drawLinks() {
           svg(
             "text",
             between(at(worst[0].from), at(worst[0].to), cuts.length ? 0.32 : 0.5),
-            worst[0].text.replace("±0", ""),
+            worst[0].text.replace(/±0|(?<=^cut) .*/, ""),
           ),
       );
     }),

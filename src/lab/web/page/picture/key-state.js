@@ -6,7 +6,7 @@ import { losses } from "../losses.js";
 import { isRunning, sides } from "../network.js";
 import { cursor } from "../playback.js";
 import { prose, value } from "../prose.js";
-import { followedKey, isExperiment, state, subscribe } from "../store.js";
+import { followedKey, state, subscribe } from "../store.js";
 import { ballotText } from "../vectors.js";
 
 /** The snapshot of a live node may be this much older than the messages. */
@@ -70,7 +70,11 @@ function absences() {
 
 /** Returns the sentence and its CSS class. */
 function summary() {
-  if (!followedKey()) return [state.snapshot.ring && !isExperiment() ? "No step uses this key." : "", "muted"];
+  if (!followedKey()) {
+    if (!state.snapshot.ring || state.source?.kind === "live" || state.source?.kind === "seed") return ["", "muted"];
+    const isUsed = state.operations.some(({ key }) => key === state.key);
+    return [isUsed ? "The picture has only a run's first 16 keys by name." : "No step has used this key.", "muted"];
+  }
   const [differing, absent] = [
     replicas().some(({ held }) => held?.accepted) ? ballotSummary() : vectorSummary(),
     absences(),

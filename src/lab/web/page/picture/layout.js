@@ -7,7 +7,7 @@ export const [RING_INNER, RING_OUTER] = [254, 270];
 export const CARD = { width: 164, height: 66 };
 
 /** Up to this many faults, counting each direction, a link has a label and stays uncovered. */
-export const LABELLED_FAULTS_MAX = 4;
+export const LABELLED_FAULTS_MAX = 6;
 
 /** Above this many nodes, the picture omits details. */
 const DETAILED_MAX = 9;

@@ -4,6 +4,7 @@ import { call, messageOf } from "../api.js";
 import { setText } from "../dom.js";
 import { isCut, isRunning } from "../network.js";
 import * as playback from "../playback.js";
+import { currentQuery, updateEntry } from "../routes.js";
 import { state, switchTo } from "../store.js";
 import { learn } from "../vectors.js";
 
@@ -18,7 +19,8 @@ const GOSSIP_US = 4e6;
 /** A message that could have arrived, but has not within this time, is shown as lost. */
 const FLIGHT_MAX_US = 5e6;
 
-let key = "cart";
+/** The followed key, and the one whose messages the nodes were last asked to report. */
+let [key, observedKey] = ["cart", ""];
 /** @type {Placement[]} */
 const placements = [];
 /** The snapshots in which something changed, and the latest one. @type {Frame[]} */
@@ -35,13 +37,24 @@ let latest = /** @type {Promise<unknown>} */ (Promise.resolve());
 const quoted = (word) => (/^[\p{L}\p{N}_./:@~+-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 /** @returns {Promise<Observation>} */
-const observe = () => call(state.showsGossip ? "state+gossip" : "state", key, AbortSignal.timeout(SILENCE_MAX_MS));
+async function observe() {
+  const asked = key;
+  const observation = await call(
+    state.showsGossip ? "state+gossip" : "state",
+    asked,
+    AbortSignal.timeout(SILENCE_MAX_MS),
+  );
+  observedKey = asked;
+  return observation;
+}
 
 /** @type {Source} */
 const live = {
   kind: "live",
   async run(line) {
-    const send = () => {
+    const send = async () => {
+      // The nodes must follow a key before a command uses it.
+      if (observedKey !== key) await observe();
       sceneUs = latestUs;
       return call("command", line);
     };
@@ -52,10 +65,10 @@ const live = {
   quote: (words) => [...(words.some((word) => /^(-|if-)/i.test(word)) ? ["--"] : []), ...words.map(quoted)],
   refresh() {
     key = state.key;
-    // The nodes must follow the new key before the next command uses it.
-    latest = latest.then(observe, observe).catch(() => {});
+    live.bookmark();
     pollNow();
   },
+  bookmark: () => updateEntry(currentQuery(), { key }),
 };
 
 /** The parts of a snapshot whose history the page shows. @param {Frame} [frame] */
@@ -73,7 +86,7 @@ async function poll() {
   [sceneUs, latestUs] = [sceneUs || at_us, at_us];
   if (outline(frames.at(-1)) === outline(frames.at(-2))) frames.pop();
   frames = [...frames.slice(-FRAMES_MAX), { at_us, snapshot }];
-  learn(frames.slice(-1), operations);
+  learn(frames.slice(-1));
   Object.assign(state, { load, traffic: load.traffic });
   const aboutKey = messages.filter((message) => message.key === key).slice(-MESSAGES_MAX);
   const gossip = messages.filter((message) => message.key === null && message.sent_us > at_us - GOSSIP_US);
@@ -89,7 +102,7 @@ async function poll() {
 /** @param {boolean} isWelcome */
 export function showLive(isWelcome) {
   playback.clear();
-  sceneUs = 0;
+  [sceneUs, key] = [0, history.state?.key ?? key];
   switchTo(live, { key, placements, isWelcome, isComposing: true });
   pollNow();
 }

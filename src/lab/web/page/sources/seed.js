@@ -1,19 +1,25 @@
 // The data source for a randomised run. The user moves through it by event, with the slider, or by playing it.
 
-import { byId, html, input, setText, update } from "../dom.js";
+import { byId, duration, html, input, setText, update } from "../dom.js";
 import { drawSteps } from "../panels/steps.js";
 import * as playback from "../playback.js";
-import { navigate } from "../routes.js";
+import { addEntry, updateEntry } from "../routes.js";
 import { state, switchTo } from "../store.js";
 import { learn } from "../vectors.js";
 import { findings, report, simulate } from "./simulation.js";
 
 const TICK_MS = 100;
+/** Browsers limit how often a page may change its URL. */
+const BOOKMARK_MS = 200;
 /** The scene at any moment has the messages of the last second, up to this many. */
 const MESSAGES_MAX = 60;
 
 /** @param {number} us */
 const seconds = (us) => `${(us / 1e6).toFixed(1)} s`;
+
+/** Rounds the durations in an event, which a trace gives to the microsecond. @param {string} text */
+const rounded = (text) =>
+  text.replace(/\b([\d.]+)(m?s)\b/g, (_, number, unit) => duration(number * (unit === "s" ? 1e6 : 1e3)));
 
 /** @implements {Source} */
 class SeedSource {
@@ -21,6 +27,8 @@ class SeedSource {
   kind = "seed";
   nowUs = 0;
   timer = 0;
+  bookmarkTimer = 0;
+  bookmarkedMs = -Infinity;
 
   /** @param {Run} replay */
   constructor(replay) {
@@ -32,7 +40,14 @@ class SeedSource {
   quote = () => [];
 
   refresh() {
-    openSeed(`${this.replay.command}\n${state.key}`, this.nowUs);
+    const { key, showsGossip, panel } = state;
+    openSeed(String(this.replay.command), { key, us: this.nowUs, showsGossip, panel });
+  }
+
+  bookmark() {
+    this.bookmarkedMs = performance.now();
+    if (state.source === this)
+      updateEntry({ seed: String(this.replay.command), key: state.key, at: String(this.nowUs / 1e6) });
   }
 
   /** The time of the first frame that can show an event. @param {{ at_us: number }} event */
@@ -74,6 +89,9 @@ class SeedSource {
     const { frames, messages, operations, events, traffic, command, trace_hash } = this.replay;
     const untilUs = Math.min(us, this.endUs);
     this.nowUs = untilUs;
+    clearTimeout(this.bookmarkTimer);
+    if (performance.now() - this.bookmarkedMs > BOOKMARK_MS) this.bookmark();
+    else this.bookmarkTimer = setTimeout(() => this.bookmark(), BOOKMARK_MS);
     const recent = messages.filter(({ sent_us }) => sent_us <= untilUs && sent_us > untilUs - 1e6).slice(-MESSAGES_MAX);
     state.traffic = traffic.slice(0, Math.floor(untilUs / 1e6));
     const scene = {
@@ -92,7 +110,12 @@ class SeedSource {
     const event = events[current] ?? { at_us: 0, text: "The nodes are about to start." };
     update("guide-title", command, () => [html("code", {}, command)]);
     update("caption", [command, event], () => [
-      html("p", { class: "sentence" }, html("b", { class: "accent" }, `At ${seconds(event.at_us)} `), event.text),
+      html(
+        "p",
+        { class: "sentence" },
+        html("b", { class: "accent" }, `At ${seconds(event.at_us)} `),
+        rounded(event.text),
+      ),
       html(
         "p",
         { class: "muted" },
@@ -101,21 +124,23 @@ class SeedSource {
         html("code", { id: "trace-hash" }, trace_hash),
       ),
     ]);
-    const items = events.map(({ at_us, text }) => [seconds(at_us), text]);
+    const items = events.map(({ at_us, text }) => [seconds(at_us), rounded(text)]);
     drawSteps(items, current, (item) => this.jump(this.timeOf(events[item])));
   }
 }
 
-/** @param {string} line a seed, or a `starling sim` command line @param {number} [us] the time to show first */
-export async function openSeed(line, us) {
-  const { showsGossip, panel } = us === undefined ? { showsGossip: false, panel: "timeline" } : state;
-  const run = await simulate("seed", line, showsGossip).catch(report);
+/**
+ * @param {string} line a seed, or a `starling sim` command line
+ * @param {{ key?: string, us?: number, showsGossip?: boolean, panel?: string, isNewEntry?: boolean }} view
+ */
+export async function openSeed(line, { key = "", us, showsGossip = false, panel = "timeline", isNewEntry = false }) {
+  const run = await simulate("seed", `${line}\n${key}`, showsGossip).catch(report);
   if (!run) return;
   const source = new SeedSource(run);
+  if (isNewEntry) addEntry({ seed: String(run.command) });
   playback.clear();
   switchTo(source, { key: run.frames[0].snapshot.keys[0].name, placements: run.placements, showsGossip, panel });
-  navigate({ seed: String(run.command) });
-  learn(run.frames, []);
+  learn(run.frames);
   input("time").max = String(Math.ceil(source.endUs / 1e5) * 100);
   update("branch-actions", null, () => []);
   setText("next", "Next");

@@ -1,6 +1,6 @@
-// Runs the simulator, one run at a time, and shows its progress.
+// Runs the simulator, one run at a time, and shows that it is running.
 
-import { call, isStatic, messageOf } from "../api.js";
+import { call, messageOf } from "../api.js";
 import { setText } from "../dom.js";
 
 let running = new AbortController();
@@ -13,20 +13,15 @@ export function cancel() {
   document.body.classList.remove("stale");
 }
 
-/** @param {string} kind @param {string | Blob} text @returns {Promise<Run>} */
+/** @param {string} kind @param {string | ArrayBuffer} text @returns {Promise<Run>} */
 export async function simulate(kind, text, withGossip = false) {
   cancel();
   const request = new AbortController();
   running = request;
   setText("progress", "Simulating…");
-  const timer = setInterval(async () => {
-    const ms = isStatic ? 0 : await call("progress", "", request.signal).catch(() => 0);
-    if (ms) setText("progress", `Simulating… ${Math.round(ms / 1000)} s`);
-  }, 500);
   try {
     return await call(withGossip ? `${kind}+gossip` : kind, text, request.signal);
   } finally {
-    clearInterval(timer);
     if (running === request) cancel();
   }
 }

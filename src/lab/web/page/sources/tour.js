@@ -3,12 +3,12 @@
 
 import { messageOf } from "../api.js";
 import { withConditions } from "../conditions.js";
-import { html, setText } from "../dom.js";
+import { byId, html, setText } from "../dom.js";
 import { withOption } from "../guide/outcomes.js";
 import { drawTour } from "../guide/tour-card.js";
 import { plainResponse } from "../message-text.js";
 import * as playback from "../playback.js";
-import { navigate } from "../routes.js";
+import { addEntry, currentQuery, updateEntry } from "../routes.js";
 import { state, subscribe, switchTo } from "../store.js";
 import { forget, learn } from "../vectors.js";
 import { findings, report, simulate } from "./simulation.js";
@@ -17,6 +17,9 @@ const SANDBOX = "nodes 5\nkey cart owned by n1,n3,n4\nat 1s get cart via n1 as a
 
 /** A run is limited to an hour, and needs time to settle after its last step. */
 const BRANCH_START_MAX_MS = 57 * 60_000;
+
+/** The largest file that the lab accepts. */
+const FILE_MIB_MAX = 2;
 
 /** Quotes a word using scenario syntax, which has no escapes. @param {string} word */
 function quoted(word) {
@@ -32,7 +35,23 @@ function script(tour, steps = tour.steps.length) {
   return [`# ${tour.title}`, "", ...new Set(["only in sim", ...tour.header]), "", ...lines, ""].join("\n");
 }
 
-/** A run with the input that produced it. @typedef {{ kind: string, text: string | Blob, run: Run }} Version */
+/**
+ * The input of a run. `tour` replaces the run's own, whose script has no questions.
+ * @typedef {{ kind: string, text: string | ArrayBuffer, tour?: Tour }} Input
+ */
+
+/** @typedef {{ input: Input, run: Run }} Version */
+
+/**
+ * What the browser's history keeps of a tour. A built-in script is left out.
+ * @typedef {Pick<TourSource, "step" | "shared" | "answers"> & { original?: Input, branch?: Input, key: string }} Bookmark
+ */
+
+/** @param {Input} input @returns {Promise<Version>} */
+async function versionOf(input, withGossip = state.showsGossip) {
+  const run = await simulate(input.kind, input.text, withGossip);
+  return { input, run: { ...run, tour: input.tour ?? run.tour } };
+}
 
 /** @typedef {{ text: string, tone?: string }} Outcome */
 
@@ -86,18 +105,33 @@ export class TourSource {
     this.current = version;
     state.placements = version.run.placements;
     forget();
-    learn(version.run.frames, version.run.operations);
+    learn(version.run.frames);
   }
 
-  /** @param {number} step @param {"play" | "end"} how */
-  go(step, how) {
+  /** @param {number} step @param {"play" | "end"} how @param {string} [key] in place of the step's own */
+  go(step, how, key) {
     this.step = Math.max(0, Math.min(step, this.steps + (this.isBranch ? 0 : 1)));
-    const { key, panel } = this.tour.steps[this.step - 1] ?? {};
-    Object.assign(state, { key: key ?? state.key, stepPanel: panel ?? null, selected: [] }, this.revealedParts());
+    const stepPanel = this.tour.steps[this.step - 1]?.panel ?? null;
+    Object.assign(state, { key: key ?? this.keyOfStep(), stepPanel, selected: [] }, this.revealedParts());
     this.showScene(this.shownSteps === this.step ? how : "end");
-    if (this.entry && !this.isBranch) {
-      navigate({ [this.tour.takeaway ? "lesson" : "scenario"]: this.entry.name, step: String(this.step) });
-    }
+  }
+
+  /** A scripted step is about the key that the script last used. The user's own fault keeps the followed key. */
+  keyOfStep() {
+    const { steps } = this.tour;
+    if (this.step > this.shared) return steps[this.step - 1].key ?? state.key;
+    const script = /** @type {Tour} */ (this.original.run.tour).steps;
+    return (script.slice(0, this.step).findLast(({ key }) => key) ?? script.find(({ key }) => key))?.key ?? "cart";
+  }
+
+  bookmark() {
+    const { step, shared, answers, original, current } = this;
+    /** @type {Bookmark} */
+    const saved = { step, shared, answers, key: state.key };
+    if (original.input.text !== this.entry?.script) saved.original = original.input;
+    if (this.isBranch) saved.branch = current.input;
+    // The URL alone leads to the step where the branch left the script.
+    updateEntry({ ...currentQuery(), ...(this.kind === "tour" && { step: String(Math.min(step, shared)) }) }, saved);
   }
 
   /** A branch shows the same parts of the page as the step where it left the script. */
@@ -129,6 +163,7 @@ export class TourSource {
     };
     state.nextOperation = this.openQuestion ? operations[steps[count].operation ?? -1] : undefined;
     playback.show(scene, how);
+    this.bookmark();
     drawTour(this);
   }
 
@@ -153,9 +188,9 @@ export class TourSource {
   async choose(choices) {
     const steps = this.tour.steps.map((step, index) => withOption(step, choices.get(index + 1) ?? -1));
     const [tour, step] = [{ ...this.tour, steps }, this.step];
-    const run = await simulate("scenario", script(tour), state.showsGossip).catch(report);
-    if (!run || state.source !== this) return;
-    this.original = { kind: "scenario", text: script(tour), run: { ...run, tour } };
+    const version = await versionOf({ kind: "scenario", text: script(tour), tour }).catch(report);
+    if (!version || state.source !== this) return;
+    this.original = version;
     this.load(this.original);
     this.answers = new Map([...this.answers, ...choices]);
     this.go(step, "play");
@@ -164,8 +199,7 @@ export class TourSource {
   async refresh() {
     const version = this.current;
     if (state.showsGossip && !version.run.messages.some(({ key }) => key === null)) {
-      const run = await simulate(version.kind, version.text, true).catch(report);
-      version.run = { ...(run ?? version.run), tour: version.run.tour };
+      version.run = (await versionOf(version.input).catch(report))?.run ?? version.run;
     }
     if (state.source === this) this.showScene("play");
   }
@@ -180,7 +214,7 @@ export class TourSource {
       .then(() => this.branch(line))
       .catch((error) => ({
         out: "",
-        err: messageOf(error).replace(/^line \d+, column \d+: | on line \d+/g, ""),
+        err: messageOf(error).replace(/^line \d+(, column \d+)?: | on line \d+/g, ""),
         ok: false,
       }));
     return this.latest;
@@ -193,12 +227,12 @@ export class TourSource {
     const { from_us, until_us } = this.current.run.steps[Math.max(0, kept - 1)];
     const ms = Math.floor((kept ? until_us : from_us) / 1000) + 1;
     if (ms > BRANCH_START_MAX_MS)
-      throw new Error("This simulation has run for almost an hour, its limit. Reload the page to start over.");
+      throw new Error("This simulation has run for almost an hour, its limit. Press Start over.");
     const text = `${script(this.tour, kept)}# Your own step.\nat ${ms}ms ${line}\n`;
-    const run = await simulate("branch", text, state.showsGossip);
+    const { input, run } = await versionOf({ kind: "branch", text });
     if (run.step_error || run.steps.length <= kept + 1) throw new Error(run.step_error ?? findings(run));
     this.shared = Math.min(this.shared, kept);
-    this.load({ kind: "branch", text, run });
+    this.load({ input, run });
     this.go(kept + 1, "play");
     const ending = run.operations[run.steps[kept].operation ?? -1]?.ending;
     return { out: plainResponse(ending?.response ?? ""), err: "", ok: !ending || ending.verdict === "ok" };
@@ -219,40 +253,55 @@ export class TourSource {
   }
 }
 
-/** @param {"tour" | "sandbox"} kind @param {string | Blob} text @param {CatalogEntry} [entry] */
-async function open(kind, text, entry) {
-  const run = await simulate("scenario", text).catch(report);
-  if (!run?.tour) return null;
-  const source = new TourSource(kind, { kind: "scenario", text, run }, entry);
+/** @param {TourSource} source @param {Partial<typeof state>} changes */
+function show(source, changes = {}) {
+  const parts = source.revealedParts();
   playback.clear();
-  const key = run.tour.steps.find(({ key }) => key)?.key ?? "cart";
-  switchTo(source, { key, isComposing: kind === "sandbox", ...source.revealedParts() });
-  source.load(source.original);
-  return source;
+  switchTo(source, { level: parts.isGradual ? "majority" : "one", ...parts, ...changes });
+  source.load(source.current);
 }
 
-/** @param {CatalogEntry} entry @param {number} step */
-export async function openTour(entry, step = 0) {
-  (await open("tour", entry.script, entry))?.go(step, "play");
+/**
+ * Shows a tour at the step in the URL, or as the browser's history has it.
+ * @param {"tour" | "sandbox"} kind @param {string} text @param {Partial<typeof state>} changes @param {CatalogEntry} [entry]
+ */
+async function open(kind, text, changes, entry) {
+  /** @type {Partial<Bookmark>} */
+  const { original, branch, key, step = Math.trunc(Number(currentQuery().step)) || 0, ...rest } = history.state ?? {};
+  const source = new TourSource(kind, await versionOf(original ?? { kind: "scenario", text }, false), entry);
+  if (branch) source.current = await versionOf(branch, false);
+  show(Object.assign(source, rest), changes);
+  source.go(step, "play", key);
 }
+
+/** @param {CatalogEntry} entry */
+export const openTour = (entry) => open("tour", entry.script, {}, entry);
+
+/** @param {boolean} isWelcome */
+export const openSandbox = (isWelcome) => open("sandbox", SANDBOX, { isWelcome, isComposing: true });
+
+/** Shows the file that the browser's history has kept. */
+export const reopenFile = () => open("tour", "", {});
 
 /** @param {File} file */
 export async function openFile(file) {
-  const source = await open("tour", file);
-  if (source) navigate({});
-  source?.go(0, "end");
+  if (file.size > FILE_MIB_MAX * 2 ** 20) throw new Error(`A scenario file may have up to ${FILE_MIB_MAX} MiB.`);
+  const source = new TourSource("tour", await versionOf({ kind: "scenario", text: await file.arrayBuffer() }, false));
+  addEntry({ file: file.name });
+  show(source);
+  source.go(0, "end");
 }
 
-/** @param {boolean} isWelcome */
-export async function openSandbox(isWelcome) {
-  const source = await open("sandbox", SANDBOX);
-  if (source) state.isWelcome = isWelcome;
-  source?.go(0, "end");
-}
+byId("start-over").addEventListener("click", () => state.source instanceof TourSource && state.source.leaveBranch());
 
 let showedAll = state.showsAll;
 
 subscribe(() => {
+  byId("start-over").hidden = !(
+    state.source instanceof TourSource &&
+    state.source.kind === "sandbox" &&
+    state.source.isBranch
+  );
   if (showedAll !== state.showsAll && state.source instanceof TourSource) drawTour(state.source);
   showedAll = state.showsAll;
 });
