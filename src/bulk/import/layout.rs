@@ -204,7 +204,7 @@ impl Finder<'_> {
                 return Err(format!("no row names the columns {key:?} and {value:?}; the first is {shown}"));
             }
             Some(Columns::Positions(..)) => table.width = table.width.max(row.len()),
-            None if !table.is_pairs => {
+            None if !table.is_pairs && (delimiter != b'\t' || filled(&row) != 2) => {
                 return Err(format!(
                     "{NO_HEADER}. If the first row is a header, pass two of its names as --columns KEY,VALUE; if it is \
                      a record, pass --columns 1,2. That row is {shown}"

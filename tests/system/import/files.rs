@@ -89,7 +89,7 @@ fn keys_and_values_are_stored_as_the_format_defines_them() {
             "",
             r"k=C:\new\table|C:\dir\=\\nas",
         ),
-        ("a.csv", br#"1,"{""say"":""\""hi\""\n""}""#, "", r#"1={"say":"\"hi\"\n"}"#),
+        ("a.csv", br#"1,"{""say"":""\""hi\""\n""}""#, "--columns 1,2", r#"1={"say":"\"hi\"\n"}"#),
         ("a.csv", b"key,value\nk,v\n", "--prefix users/", "users/k=v"),
         ("a.csv", b"1,\"x; y\"\n", "--columns 1,2", "1=x; y"),
         ("a", b"{k}\tv\rw\nl\t\nm\t[1;2],key,value\n", "", "{k}=v\rw|l=|m=[1;2],key,value"),
