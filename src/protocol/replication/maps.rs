@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use starling_core::causality::{Applied, ContextToken, Dot, MapWrite, PutKind, Record, Refusal};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Level, MapEdit, Problem, Write};
+use starling_core::wire::client::{Code, Level, MapEdit, Problem, Reason, Write};
 
 use super::env::{Origin, ReplicationEnv};
 use super::operation::{Event, Operation, Progress};
@@ -103,7 +103,9 @@ impl MapPut {
             Err(Refusal::Register) => {
                 let message = "the key is a CAS register, so it accepts no map edits until about a minute after it is \
                                deleted; use another key";
-                return Err(not_applied(Problem::new(Code::BadRequest, message)));
+                return Err(not_applied(
+                    Problem::new(Code::BadRequest, message).because(Reason::KeyIsARegister),
+                ));
             }
             Err(refusal) => return Err(apply::refused(refusal, write, &env.node)),
         };
