@@ -75,7 +75,7 @@ pub use requests::lease::{Acquired, Lease};
 pub use requests::list::{KeyPage, List};
 pub use requests::map::{FieldValue, Map};
 pub use requests::put::Put;
-pub use requests::reading::{Conflict, ReadAnswer, Reading};
+pub use requests::reading::{Conflict, Reading};
 pub use requests::receipt::Receipt;
 pub use requests::set::Set;
 pub use requests::update::{Edit, Updated};
@@ -93,7 +93,7 @@ pub use starling_core::causality::{
 pub use starling_core::time::{Timestamp, WallTime};
 #[doc(hidden)]
 pub use starling_core::wire::client::Reason;
-pub use starling_core::wire::client::{Code, Level, Outcome, Problem, Written};
+pub use starling_core::wire::client::{Code, Level, Outcome, Problem, ReadAnswer, Written};
 
 // Nodes, the ring and its state.
 pub use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, Place};

@@ -109,7 +109,6 @@ impl List {
     }
 
     pub(crate) async fn run(mut self) -> Result<KeyPage, ReadError> {
-        // An older node would silently use a majority for a higher level.
         if !matches!(self.r, Level::One | Level::Majority) {
             let message = "the consistency level of a listing must be one or majority";
             return Err(ReadError::Refused(Problem::new(Code::BadRequest, message)));

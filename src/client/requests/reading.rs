@@ -3,11 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use starling_core::causality::{ContextToken, FieldTag, Sibling};
+use starling_core::causality::{FieldTag, Sibling};
 use starling_core::id::NodeId;
 use starling_core::time::WallTime;
-use starling_core::wire::client::{self, Problem};
+use starling_core::wire::client::ReadAnswer;
 use thiserror::Error;
 
 use super::context::Context;
@@ -31,33 +30,13 @@ pub struct Reading {
     fields: Vec<FieldTag>,
 }
 
-/// The protocol response to a read, for proxies and gateways.
-///
-/// Applications can construct this type, so adding a field would break them. It therefore keeps the fields of
-/// the first release, although the wire message now has more.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadAnswer {
-    /// Whether enough replicas replied. If not, the response carries no data.
-    pub available: bool,
-    /// The concurrent values, oldest dot first. Siblings with equal bytes appear once.
-    pub values: Vec<Sibling>,
-    /// Whether the key has a tombstone, as opposed to having no record at all.
-    pub deleted: bool,
-    /// The context for the next write of this key; `None` if no replica has a record of the key.
-    pub context: Option<ContextToken>,
-    /// The replicas whose replies were merged.
-    pub replies: Vec<NodeId>,
-    /// The reason, if `available` is false.
-    pub problem: Option<Problem>,
-}
-
 /// A key has several concurrent values where one was expected. The field is the number of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the key has {0} concurrent values; merge them with `update`, or pick one with `latest`")]
 pub struct Conflict(pub usize);
 
 impl Reading {
-    pub(crate) fn new(key: Bytes, answer: client::ReadAnswer, coordinator: NodeId) -> Reading {
+    pub(crate) fn new(key: Bytes, answer: ReadAnswer, coordinator: NodeId) -> Reading {
         let values = answer.values.iter().filter_map(|sibling| sibling.value.clone()).collect();
         Reading {
             context: Context::new(key, answer.context),
@@ -179,9 +158,9 @@ impl Reading {
     }
 }
 
-impl From<Reading> for client::ReadAnswer {
-    fn from(reading: Reading) -> client::ReadAnswer {
-        client::ReadAnswer {
+impl From<Reading> for ReadAnswer {
+    fn from(reading: Reading) -> ReadAnswer {
+        ReadAnswer {
             available: true,
             deleted: reading.deleted,
             context: reading.context.token().cloned(),
@@ -193,13 +172,6 @@ impl From<Reading> for client::ReadAnswer {
             revision: None,
             fields: reading.fields,
         }
-    }
-}
-
-impl From<Reading> for ReadAnswer {
-    fn from(reading: Reading) -> ReadAnswer {
-        let client::ReadAnswer { available, values, deleted, context, replies, problem, .. } = reading.into();
-        ReadAnswer { available, values, deleted, context, replies, problem }
     }
 }
 
@@ -216,7 +188,7 @@ mod tests {
     }
 
     fn reading(siblings: Vec<Sibling>) -> Reading {
-        let answer = client::ReadAnswer {
+        let answer = ReadAnswer {
             available: true,
             deleted: false,
             values: siblings,
@@ -244,7 +216,7 @@ mod tests {
 
     #[test]
     fn reading_converts_back_to_its_response() {
-        let answer = client::ReadAnswer {
+        let answer = ReadAnswer {
             available: true,
             deleted: false,
             values: vec![sibling(1, 5, Some("v")), sibling(2, 9, None)],
@@ -258,7 +230,7 @@ mod tests {
         };
         let reading = Reading::new(Bytes::from("k"), answer.clone(), NodeId(1));
         assert_eq!(reading.expires(), Some(SystemTime::UNIX_EPOCH + Duration::from_secs(61)));
-        assert_eq!(client::ReadAnswer::from(reading), answer);
+        assert_eq!(ReadAnswer::from(reading), answer);
     }
 
     #[test]
