@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_std::task::{JoinHandle, block_on, spawn};
-use starling::client::{Client, ConnectOptions, Incarnation, Level, Name, NodeId};
-use starling::protocol::wire::peer::{Hello, PeerMessage};
-use starling::transport::link::{Link, LinkError};
-use starling::transport::{Authority, Credentials, Endpoint, EndpointOptions, Protocol, Role};
+use starling::client::{Client, ConnectOptions, Level};
+use starling::transport::{Authority, Credentials, Role};
 
 use crate::program::{Node, Place, Ran, eventually, free_address};
 

@@ -226,7 +226,9 @@ impl Sample {
         if self.format >= 8 && self.is_golden {
             let lab = self.lab.dir();
             let lease = ["lease", "job", "--wait", "0s", "--lab", lab.to_str().unwrap(), "--", "true"];
-            Place::new().run(&lease).failed(4, "held by worker");
+            // The lease of format 8 has no marker. It still keeps others out until it expires.
+            let (code, why) = if self.format == 8 { (125, "not a lease") } else { (4, "held by worker") };
+            Place::new().run(&lease).failed(code, why);
         }
         if self.format >= 11 {
             wait(self.client.map("cart").put("eggs", "6")).unwrap();
