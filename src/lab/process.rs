@@ -230,7 +230,7 @@ impl NodeProcess {
             |error: std::io::Error| LabError::Process(format!("cannot start {}: {error}", self.name));
         let data = self.directory.join("data");
         fs::create_dir_all(&data).map_err(failed)?;
-        // A lab of an earlier release left the node's backup readable. Some file systems have no modes.
+        // Also covers the node's log and backup in an existing lab. Some file systems have no modes.
         let _ = fs::set_permissions(&self.directory, fs::Permissions::from_mode(0o700));
         let log = File::options().create(true).append(true).open(self.log()).map_err(failed)?;
         let (variable, config_dir) = record.environment();

@@ -489,7 +489,7 @@ entries! {
     }
     SweepSkipsScheduledSlots {
         name: "after a restart, a write with a long TTL hides its slot from the GC sweep",
-        seen_in: "Starling 0.5.0",
+        seen_in: "Starling itself",
         profile: profiles::SWARM,
         checkers: &[DeletionsForgotten],
         budget: 20,

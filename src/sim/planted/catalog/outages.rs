@@ -31,7 +31,7 @@ entries! {
     }
     DeletesReadInEachAttempt {
         name: "the coordinator of each attempt reads what a delete removes",
-        seen_in: "Starling 0.5.0",
+        seen_in: "Starling itself",
         profile: profiles::PAUSED_DELETES,
         checkers: &[NoLostWrite, ExactSiblings],
         budget: 50,
