@@ -7,10 +7,15 @@
 //! ```
 
 pub(crate) mod connection;
+pub(crate) mod direct_read_credit;
 pub(crate) mod discovery;
 pub(crate) mod latency;
 pub(crate) mod node_time;
-pub(crate) mod topology_refresh;
+pub(crate) mod replies;
+pub(crate) mod response_sizes;
+pub(crate) mod retry;
+pub(crate) mod routing;
+pub(crate) mod throttle;
 pub(crate) mod view;
 
 use std::cell::OnceCell;
@@ -30,17 +35,17 @@ use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Code, Problem};
 
 use self::connection::{Attempt, Connection, ConnectionLoad};
+use self::direct_read_credit::DirectReadCredit;
 use self::discovery::ContactedNode;
 use self::latency::RequestKind;
 use self::node_time::{Estimator, NodeTime};
+use self::response_sizes::ResponseSizes;
+use self::routing::{Candidate, Candidates, Reachability, Refusals};
+use self::throttle::Throttle;
 use self::view::ClusterView;
-use super::atomic::Queues;
-use super::operation::routing::{Candidate, Candidates, Reachability, Refusals};
-use super::operation::throttle::Throttle;
+use super::lock::lock;
 use super::options::Settings;
 use super::platform::{Link, Platform};
-use super::requests::batch::ResponseSizes;
-use super::requests::direct_read::DirectReadCredit;
 
 /// A node whose dial has taken longer than this counts as [`Reachability::Doubtful`].
 const DIAL_DOUBTFUL_AFTER: Duration = Duration::from_millis(100);
@@ -69,7 +74,6 @@ pub(super) struct Cluster {
     pub(super) write_throttle: Throttle,
     pub(super) large_write_throttle: Throttle,
     pub(super) response_sizes: Arc<ResponseSizes>,
-    pub(super) atomic_queues: Queues,
     pub(super) time: Mutex<Estimator>,
     /// Issues the operation ids of atomic updates.
     session: Mutex<Session>,
@@ -146,7 +150,6 @@ impl Cluster {
             write_throttle: Throttle::new(),
             large_write_throttle: Throttle::for_large_writes(),
             response_sizes: Arc::default(),
-            atomic_queues: Queues::default(),
             time: Mutex::new(time),
             session: Mutex::default(),
             platform,
@@ -735,10 +738,4 @@ impl Node {
 
 fn client_closed() -> Problem {
     Problem::new(Code::Connection, "the client was closed")
-}
-
-/// Locks a mutex, ignoring poisoning: nothing here panics while holding a lock, and the state is consistent
-/// after every statement.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

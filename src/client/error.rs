@@ -9,9 +9,7 @@ use starling_core::ring::entry::Name;
 use starling_core::wire::client::Problem;
 use thiserror::Error;
 
-use super::operation::Failure;
-use super::operation::outcome::OperationOutcome;
-use super::requests::receipt::Receipt;
+use super::results::receipt::Receipt;
 
 /// The client could not connect. Nothing was changed.
 #[derive(Debug, Error)]
@@ -186,12 +184,8 @@ impl ReadError {
         problem
     }
 
-    pub(super) fn new(failure: Failure) -> ReadError {
-        ReadError::of(failure.problem)
-    }
-
     pub(super) fn of(problem: Problem) -> ReadError {
-        if super::operation::retry::is_retryable(problem.code) {
+        if super::cluster::retry::is_retryable(problem.code) {
             ReadError::Unavailable(problem)
         } else {
             ReadError::Refused(problem)
@@ -255,25 +249,6 @@ fn merged_value_state(error: &WriteError) -> &'static str {
     match error {
         WriteError::NotApplied { .. } => "the merged value was not written",
         WriteError::Unknown(_) => "the write of the merged value may or may not take effect",
-    }
-}
-
-impl AskError {
-    pub(super) fn new(failure: Failure) -> AskError {
-        if super::operation::retry::is_retryable(failure.problem.code) {
-            AskError::Unavailable(failure.problem)
-        } else {
-            AskError::Refused(failure.problem)
-        }
-    }
-}
-
-impl AdminError {
-    pub(super) fn new(failure: Failure) -> AdminError {
-        match failure.outcome {
-            OperationOutcome::NotApplied => AdminError::NotDone(failure.problem),
-            OperationOutcome::Unknown | OperationOutcome::Committed => AdminError::Unknown(failure.problem),
-        }
     }
 }
 

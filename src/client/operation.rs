@@ -3,11 +3,8 @@
 pub(crate) mod outcome;
 pub(crate) mod policy;
 pub(crate) mod query;
-pub(crate) mod replies;
-pub(crate) mod retry;
-pub(crate) mod routing;
 mod schedule;
-pub(crate) mod throttle;
+pub(crate) mod topology_refresh;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +14,17 @@ use starling_core::latency::{STALLED_AFTER_MIN, is_as_near};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem, Request};
 
-use self::outcome::{AttemptOutcome, OperationOutcome};
+use self::outcome::AttemptOutcome;
+pub(crate) use self::outcome::{Failure, Success};
 pub(crate) use self::policy::{Effect, Policy, Target};
-use self::replies::{AttemptReply, Reply, ReplyReceiver};
-use self::routing::{Candidate, Candidates, Preference, Reachability};
 use self::schedule::{FailedAttempt, Schedule, Step};
-use self::throttle::{Permit, Throttle};
 use super::cluster::Cluster;
 use super::cluster::connection::Attempt;
 use super::cluster::latency::RequestKind;
+use super::cluster::replies::{AttemptReply, Reply, ReplyReceiver};
+use super::cluster::routing::{Candidate, Candidates, Preference, Reachability};
+use super::cluster::throttle::{Permit, Throttle};
+use super::cluster::{retry, routing};
 use super::options::CommonOptions;
 
 /// Any node can coordinate a listing. The client fails over among this many, as among the replicas of a key.
@@ -66,56 +65,6 @@ impl<T> Interpretation<T> {
     pub(super) fn wrong_kind() -> Interpretation<T> {
         let text = "the node's response has the wrong type for the request";
         Interpretation::Failure(AttemptOutcome::Unknown, Problem::new(Code::Connection, text))
-    }
-}
-
-/// The result of the attempt that succeeded.
-#[derive(Debug)]
-pub(super) struct Success<T> {
-    pub(super) value: T,
-    /// The node that responded.
-    pub(super) node: NodeId,
-    /// The attempt's number, starting at 1.
-    pub(super) attempt: u32,
-    /// The time from the start of the attempt to its response.
-    pub(super) latency: Duration,
-}
-
-/// The result of an operation in which no attempt succeeded.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Failure {
-    pub(super) outcome: OperationOutcome,
-    /// The error that ended the retries, or else that of the attempt that failed last, or else a timeout. As an
-    /// exception, a connection error does not replace a node's report that too few replicas are available.
-    pub(super) problem: Problem,
-    /// Why an attempt's outcome is unknown. `None` if every attempt's outcome is known.
-    pub(super) unknown_because: Option<Problem>,
-    /// The number of attempts started.
-    pub(super) attempts: u32,
-    /// The last node that refused an attempt because of its timestamp.
-    pub(super) time_refused_by: Option<NodeId>,
-    /// The last node that could not deduplicate the operation, because it started too long ago.
-    pub(super) too_old_for: Option<NodeId>,
-}
-
-impl Failure {
-    /// The failure of an operation that made no attempt.
-    pub(super) fn unsent(problem: Problem) -> Failure {
-        Failure {
-            outcome: OperationOutcome::NotApplied,
-            problem,
-            unknown_because: None,
-            attempts: 0,
-            time_refused_by: None,
-            too_old_for: None,
-        }
-    }
-
-    /// The failure for an operation that the [throttle](super::operation::throttle) rejected.
-    fn throttled() -> Failure {
-        let text = "the cluster cannot keep up with this client; send fewer requests at once, or give them a \
-             longer deadline";
-        Failure::unsent(Problem::new(Code::Overloaded, text))
     }
 }
 

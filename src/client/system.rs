@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "this module does the crate's real I/O")]
 
 mod clock;
-mod connect;
+pub mod connect;
 mod link;
 pub mod shared_timer;
 
@@ -21,7 +21,6 @@ use starling_transport::validity::Lifetime;
 use starling_transport::{BindError, Endpoint, EndpointOptions, Protocol};
 
 pub use self::clock::uptime;
-pub use self::connect::ConnectOptions;
 use crate::platform::{Link, Platform};
 
 /// The timeout for resolving host names. It is long enough to survive dead name servers: a resolver waits 5 s

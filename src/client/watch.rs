@@ -29,9 +29,9 @@ use starling_core::wire::client::{Level, ListKeys, ReadAnswer};
 use thiserror::Error;
 
 use self::state::WatchState;
-use super::Client;
+use super::client::{Client, bytes_of};
 use super::error::ReadError;
-use super::requests::reading::Reading;
+use super::results::reading::Reading;
 
 /// The minimum and maximum delay between polls. The minimum applies after a change, and the delay grows to
 /// the maximum while the watch is idle.
@@ -97,6 +97,31 @@ impl FromStr for Cursor {
         let bytes =
             URL_SAFE_NO_PAD.decode(text.trim_start_matches('\u{feff}').trim()).map_err(|_| BadCursor)?;
         Checkpoint::from_bytes(&bytes).map(Cursor).ok_or(BadCursor)
+    }
+}
+
+impl Client {
+    /// Watches the keys that start with `prefix`, from the moment the returned future resolves.
+    ///
+    /// Changes are delivered at least once, and in causal order for each key, even while nodes fail, join or
+    /// leave. See `docs/applications/watches.md` for the limits.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use starling::client::WatchEvent;
+    ///
+    /// let mut changes = client.watch("cart:").await?;
+    /// loop {
+    ///     match changes.next_event().await? {
+    ///         WatchEvent::Changed(cart) => println!("{:?} is {:?}", cart.key(), cart.values()),
+    ///         WatchEvent::Checkpoint(cursor) => println!("resume after {cursor}"),
+    ///         WatchEvent::Reset => println!("all carts follow"),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
+        Watch::new(self.clone(), bytes_of(prefix))
     }
 }
 

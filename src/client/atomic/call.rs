@@ -11,33 +11,34 @@ use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
 
-use super::AtomicEntry;
-use crate::cluster::lock;
+use super::entry::AtomicEntry;
+use crate::error::UnknownOutcome;
+use crate::error::WriteError;
+use crate::lock::lock;
 use crate::platform::Platform;
-use crate::{UnknownOutcome, WriteError};
 
 /// How long a caller waits beyond its deadline. A request with the same deadline fails within this time, and
 /// its error says more than a timeout.
 const GRACE: Duration = Duration::from_millis(50);
 
-pub(super) type CallResult = Result<Finished, WriteError>;
+pub(crate) type CallResult = Result<Finished, WriteError>;
 
 /// The result of a call's batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Finished {
     /// The key's revision afterwards.
-    pub(super) revision: Revision,
+    pub(crate) revision: Revision,
     /// The write, unless the batch only read.
     pub(crate) dot: Option<Dot>,
     /// The replicas that accepted the write.
     pub(crate) acks: SmallVec<[NodeId; 3]>,
 }
 
-pub(super) type Function = Box<dyn FnMut(&mut AtomicEntry) + Send>;
+pub(crate) type Function = Box<dyn FnMut(&mut AtomicEntry) + Send>;
 
 /// How a call uses the key's current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
+pub(crate) enum Access {
     /// The function may read the state and change it.
     Update,
     /// The function replaces both the value and the expiry time without reading them.
@@ -55,24 +56,24 @@ enum Stage {
 }
 
 /// The queue's side of a call.
-pub(super) struct Call {
-    pub(super) function: Function,
-    pub(super) access: Access,
-    pub(super) deadline: Moment,
-    pub(super) wait_for_owners: Duration,
+pub(crate) struct Call {
+    pub(crate) function: Function,
+    pub(crate) access: Access,
+    pub(crate) deadline: Moment,
+    pub(crate) wait_for_owners: Duration,
     stage: Arc<Mutex<Stage>>,
     result: Sender<CallResult>,
 }
 
 /// The caller's side of a call. Dropping it abandons the call.
-pub(super) struct Caller {
+pub(crate) struct Caller {
     deadline: Moment,
     stage: Arc<Mutex<Stage>>,
     result: Receiver<CallResult>,
 }
 
 impl Call {
-    pub(super) fn new(
+    pub(crate) fn new(
         function: Function,
         access: Access,
         deadline: Moment,
@@ -83,17 +84,17 @@ impl Call {
         (Call { function, access, deadline, wait_for_owners, stage, result: sender }, caller)
     }
 
-    pub(super) fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         *lock(&self.stage) == Stage::Abandoned
     }
 
     /// Records that the call may take effect from now on. Returns `false` if it has been abandoned.
-    pub(super) fn join_batch(&self) -> bool {
+    pub(crate) fn join_batch(&self) -> bool {
         self.move_to(Stage::InBatch)
     }
 
     /// Records that the call's batch had no effect, and never will.
-    pub(super) fn leave_batch(&self) {
+    pub(crate) fn leave_batch(&self) {
         self.move_to(Stage::Waiting);
     }
 
@@ -105,7 +106,7 @@ impl Call {
         *stage == next
     }
 
-    pub(super) fn finish(self, result: CallResult) {
+    pub(crate) fn finish(self, result: CallResult) {
         // Fails only if the caller has stopped waiting.
         let _ = self.result.try_send(result);
     }
@@ -113,7 +114,7 @@ impl Call {
 
 impl Caller {
     /// Waits for the result, at most until the call's own deadline. Its batch may have a later one.
-    pub(super) async fn result(self, platform: &dyn Platform) -> CallResult {
+    pub(crate) async fn result(self, platform: &dyn Platform) -> CallResult {
         let timeout = async {
             platform.sleep_until(self.deadline + GRACE).await;
             None

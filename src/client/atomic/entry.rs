@@ -8,7 +8,7 @@ use starling_core::time::WallTime;
 
 use super::updater::Snapshot;
 
-/// A key's value and expiry time, as seen by an [atomic update](super::AtomicKey::update).
+/// A key's value and expiry time, as seen by an [atomic update](crate::AtomicKey::update).
 ///
 /// All times are in *node time*, the cluster's wall clock, so the local clock does not matter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,10 +17,10 @@ pub struct AtomicEntry {
     expires: Option<WallTime>,
     now: WallTime,
     /// The revision of the stored state that the entry started from, if it has a value or a tombstone.
-    pub(super) revision: Option<Revision>,
-    pub(super) is_changed: bool,
+    pub(crate) revision: Option<Revision>,
+    pub(crate) is_changed: bool,
     /// Whether a change would also replace other, older values.
-    pub(super) has_siblings: bool,
+    pub(crate) has_siblings: bool,
 }
 
 impl AtomicEntry {
@@ -31,7 +31,7 @@ impl AtomicEntry {
         AtomicEntry { value, expires, now, revision: None, is_changed: false, has_siblings: false }
     }
 
-    pub(super) fn of(snapshot: &Snapshot, now: WallTime) -> AtomicEntry {
+    pub(crate) fn of(snapshot: &Snapshot, now: WallTime) -> AtomicEntry {
         let revision = snapshot.is_written().then_some(snapshot.revision);
         AtomicEntry {
             revision,
@@ -42,7 +42,7 @@ impl AtomicEntry {
 
     /// Applies the changes that a function made to a copy of this entry. The function may also have assigned
     /// a different entry to its argument, which must not hide the changes made earlier in the batch.
-    pub(super) fn adopt(&mut self, draft: AtomicEntry) {
+    pub(crate) fn adopt(&mut self, draft: AtomicEntry) {
         self.is_changed |= draft.is_changed || draft.expires != self.expires || draft.value != self.value;
         (self.value, self.expires) = (draft.value, draft.expires);
     }
@@ -72,7 +72,7 @@ impl AtomicEntry {
     }
 
     /// Within an update, returns whether the key has been neither written nor deleted, and has not expired,
-    /// since it had this [revision](super::AtomicKey::revision). Returns `false` if that cannot be proved,
+    /// since it had this [revision](crate::AtomicKey::revision). Returns `false` if that cannot be proved,
     /// as when the key's tombstone has been garbage-collected.
     #[must_use]
     pub fn is_unchanged_since(&self, revision: Revision) -> bool {

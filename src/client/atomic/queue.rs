@@ -14,14 +14,16 @@ use futures_lite::future::Boxed;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Mutation, Replace, Written};
 
-use super::AtomicEntry;
 use super::call::{Access, Call, CallResult, Finished};
+use super::entry::AtomicEntry;
 use super::recent::RecentWrites;
 use super::updater::{Snapshot, Updater};
+use crate::cluster::Cluster;
 use crate::cluster::node_time::NodeTime;
-use crate::cluster::{Cluster, lock};
-use crate::operation::retry::is_retryable;
-use crate::{Put, WriteError};
+use crate::cluster::retry::is_retryable;
+use crate::error::WriteError;
+use crate::lock::lock;
+use crate::requests::put::Put;
 
 /// A batch is closed once its functions have run for this long, so that slow functions do not outlast a
 /// reservation or the deadlines of the calls before them.
@@ -39,34 +41,35 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    pub(super) fn set_spawner(&self, spawner: Spawner) {
+    pub(crate) fn set_spawner(&self, spawner: Spawner) {
         *self.spawner.write().unwrap_or_else(PoisonError::into_inner) = Some(spawner);
     }
 
-    pub(super) fn is_busy(&self, key: &Bytes) -> bool {
+    pub(crate) fn is_busy(&self, key: &Bytes) -> bool {
         lock(&self.pending).contains_key(key)
     }
 }
 
 /// Queues a call, and starts the key's task if there is none.
-pub(super) fn push(cluster: &Arc<Cluster>, key: &Bytes, call: Call) {
-    match lock(&cluster.atomic_queues.pending).entry(key.clone()) {
+pub(crate) fn push(cluster: &Arc<Cluster>, queues: &Arc<Queues>, key: &Bytes, call: Call) {
+    match lock(&queues.pending).entry(key.clone()) {
         Entry::Occupied(mut queue) => return queue.get_mut().push(call),
         Entry::Vacant(place) => place.insert(Vec::new()),
     };
     let now = cluster.now();
-    let (guess, age) = lock(&cluster.atomic_queues.recent).take(key, now).unzip();
+    let (guess, age) = lock(&queues.recent).take(key, now).unzip();
     let is_live = |guess: &Snapshot| guess.expires.is_none_or(|at| at > cluster.time().at(now));
     let task = KeyTask {
         is_busy: age.is_some_and(|age| age < Replace::BUSY_FOR),
         updated_at: None,
         cluster: Arc::clone(cluster),
+        queues: Arc::clone(queues),
         key: key.clone(),
         updater: Updater::guessing(guess.flatten().filter(is_live)),
         calls: VecDeque::from([Queued { call, precedes_snapshot: false }]),
         batch_max: usize::MAX,
     };
-    match &*cluster.atomic_queues.spawner.read().unwrap_or_else(PoisonError::into_inner) {
+    match &*queues.spawner.read().unwrap_or_else(PoisonError::into_inner) {
         Some(spawn) => spawn(Box::pin(task.run())),
         None => cluster.platform.spawn(Box::pin(task.run())),
     }
@@ -74,6 +77,7 @@ pub(super) fn push(cluster: &Arc<Cluster>, key: &Bytes, call: Call) {
 
 struct KeyTask {
     cluster: Arc<Cluster>,
+    queues: Arc<Queues>,
     key: Bytes,
     updater: Updater,
     /// The calls in order of arrival. A batch is a prefix of them.
@@ -106,12 +110,12 @@ impl KeyTask {
         let now = self.cluster.now();
         loop {
             self.calls.retain(|Queued { call, .. }| now < call.deadline && !call.is_abandoned());
-            let mut queues = lock(&self.cluster.atomic_queues.pending);
+            let mut queues = lock(&self.queues.pending);
             let new = queues.get_mut(&self.key).map(std::mem::take).unwrap_or_default();
             if new.is_empty() {
                 if self.calls.is_empty() {
                     if let Some((snapshot, at)) = self.updater.snapshot().zip(self.updated_at) {
-                        lock(&self.cluster.atomic_queues.recent).insert(&self.key, snapshot, at);
+                        lock(&self.queues.recent).insert(&self.key, snapshot, at);
                     }
                     queues.remove(&self.key);
                 }
@@ -212,10 +216,14 @@ impl KeyTask {
         let (now, batch) = (self.cluster.now(), &self.calls.make_contiguous()[..size]);
         let deadline = batch.iter().map(|queued| queued.call.deadline.since(now)).max();
         let wait_for_owners = batch.iter().map(|queued| queued.call.wait_for_owners).max();
-        let put = Put::new(Arc::clone(&self.cluster), self.key.clone(), Mutation::Replace(request.clone()))
-            .on_busy_key(self.is_busy)
-            .deadline(deadline.unwrap_or_default())
-            .wait_for_owners(wait_for_owners.unwrap_or_default());
+        let put = Put::new(
+            crate::Client { cluster: Arc::clone(&self.cluster), atomic_queues: Arc::clone(&self.queues) },
+            self.key.clone(),
+            Mutation::Replace(request.clone()),
+        )
+        .on_busy_key(self.is_busy)
+        .deadline(deadline.unwrap_or_default())
+        .wait_for_owners(wait_for_owners.unwrap_or_default());
         let put = if let Some(time) = time { put.computed_at(time) } else { put };
         let response = put.final_response().await.inspect_err(|_| self.updater = Updater::default())?;
         self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);

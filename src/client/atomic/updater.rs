@@ -23,27 +23,27 @@ const RESERVATION_MIN: Duration = Duration::from_millis(16);
 
 /// A state that a key has had.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     /// The newest value, or `None` if the key is absent.
-    pub(super) value: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
     /// When the value expires, in node time.
-    pub(super) expires: Option<WallTime>,
-    pub(super) revision: Revision,
+    pub(crate) expires: Option<WallTime>,
+    pub(crate) revision: Revision,
     /// Whether the key has other values besides `value`, its newest.
-    pub(super) has_siblings: bool,
+    pub(crate) has_siblings: bool,
 }
 
 impl Snapshot {
     /// Whether the key has a value or a tombstone. Only then can the revision prove that nothing has changed.
     #[must_use]
-    pub(super) fn is_written(&self) -> bool {
+    pub(crate) fn is_written(&self) -> bool {
         self.revision != Revision::UNWRITTEN
     }
 }
 
 /// Builds one client's requests for one key, and tracks what the responses say about the key.
 #[derive(Debug, Default)]
-pub(super) struct Updater {
+pub(crate) struct Updater {
     snapshot: Option<Snapshot>,
     /// The number of consecutive writes that were refused.
     conflicts: u32,
@@ -52,20 +52,20 @@ pub(super) struct Updater {
 }
 
 impl Updater {
-    pub(super) fn guessing(snapshot: Option<Snapshot>) -> Updater {
+    pub(crate) fn guessing(snapshot: Option<Snapshot>) -> Updater {
         Updater { snapshot, conflicts: 0, is_guess: true }
     }
 
     /// The latest known state. Another client may have replaced it since.
     #[must_use]
-    pub(super) fn snapshot(&self) -> Option<&Snapshot> {
+    pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
         self.snapshot.as_ref()
     }
 
     /// The request that replaces the [snapshot](Updater::snapshot), or fetches one if there is none. The expiry
     /// is an absolute time, so that a TTL does not drift when an update keeps it.
     #[must_use]
-    pub(super) fn replace(&self, value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
+    pub(crate) fn replace(&self, value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
         let Some(snapshot) = &self.snapshot else { return Replace::FETCH };
         let reserve = match self.conflicts.checked_sub(1) {
             Some(more) => {
@@ -78,7 +78,7 @@ impl Updater {
 
     /// Handles the final response to `request`: a commit, or a refusal that holds for all attempts. Returns
     /// whether the request was applied.
-    pub(super) fn on_response(&mut self, request: Replace, response: &Written) -> bool {
+    pub(crate) fn on_response(&mut self, request: Replace, response: &Written) -> bool {
         let is_applied = response.dot.is_some();
         let was_guess = std::mem::take(&mut self.is_guess);
         self.conflicts =

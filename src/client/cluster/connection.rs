@@ -12,10 +12,10 @@ use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Proble
 use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 
 use super::latency::{Distance, RequestKind, ResponseTimes, Responses};
-use crate::operation::replies::{AttemptReply, Reply, ReplySender};
-use crate::operation::retry::is_retryable;
+use super::replies::{AttemptReply, PendingRequests, Reply, ReplySender};
+use super::response_sizes::ResponseSizes;
+use super::retry::is_retryable;
 use crate::platform::{AnswerReceiver, Link, Platform, RequestSender};
-use crate::requests::batch::ResponseSizes;
 
 /// An upper bound on the size of a request, excluding its key, value and context.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
@@ -105,6 +105,14 @@ impl Attempt {
     }
 }
 
+impl PendingRequests for Connection {
+    fn forget(&self, id: u64) {
+        let mut state = self.state();
+        state.pending.remove(&id);
+        self.close_if_drained(&state);
+    }
+}
+
 impl Connection {
     /// Takes ownership of a link and spawns a task that reads from it. `on_end` runs once, after the
     /// connection closes.
@@ -179,7 +187,7 @@ impl Connection {
             state.pending.insert(id, request);
             id
         };
-        if !attempt.replies.register_request(Arc::clone(self), id, attempt.number) {
+        if !attempt.replies.register_request(Arc::clone(self) as _, id, attempt.number) {
             self.forget(id);
             return None;
         }
@@ -198,13 +206,6 @@ impl Connection {
             }
         }
         None
-    }
-
-    /// Abandons a request. Its response will be ignored.
-    pub(crate) fn forget(&self, id: u64) {
-        let mut state = self.state();
-        state.pending.remove(&id);
-        self.close_if_drained(&state);
     }
 
     /// Stops accepting requests, and closes the connection once the pending ones have completed or been

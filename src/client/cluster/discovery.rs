@@ -10,10 +10,10 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Topology};
 
 use super::connection::remaining_ms;
-use super::lock;
 use super::node_time::{Estimator, NodeTime};
 use super::view::has_ring;
 use crate::error::{ConnectError, SeedError};
+use crate::lock::lock;
 use crate::platform::{Link, Platform};
 
 /// The delay before the next seed is tried (as in RFC 8305, *Happy Eyeballs*). It is long enough that a

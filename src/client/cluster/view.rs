@@ -26,7 +26,7 @@ pub(crate) struct ClusterView {
 
 /// Whether the node that sent `topology` knows any ring member. A new node learns its cluster first, and the
 /// members later.
-pub(super) fn has_ring(topology: &Topology) -> bool {
+pub(crate) fn has_ring(topology: &Topology) -> bool {
     topology.members.iter().any(|member| member.entry.phase.stage == Stage::Active)
 }
 

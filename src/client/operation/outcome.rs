@@ -4,7 +4,13 @@
 //! still commit the write, so the overall outcome is unknown. An operation is *not applied* only if every
 //! attempt was either explicitly rejected or never sent.
 
+use std::time::Duration;
+
 use smallvec::SmallVec;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Code, Problem};
+
+use crate::error::{AdminError, AskError, ReadError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttemptOutcome {
@@ -97,6 +103,81 @@ impl Attempts {
             OperationOutcome::NotApplied
         } else {
             OperationOutcome::Unknown
+        }
+    }
+}
+
+/// The result of the attempt that succeeded.
+#[derive(Debug)]
+pub(crate) struct Success<T> {
+    pub(crate) value: T,
+    /// The node that responded.
+    pub(crate) node: NodeId,
+    /// The attempt's number, starting at 1.
+    pub(crate) attempt: u32,
+    /// The time from the start of the attempt to its response.
+    pub(crate) latency: Duration,
+}
+
+/// The result of an operation in which no attempt succeeded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) outcome: OperationOutcome,
+    /// The error that ended the retries, or else that of the attempt that failed last, or else a timeout. As an
+    /// exception, a connection error does not replace a node's report that too few replicas are available.
+    pub(crate) problem: Problem,
+    /// Why an attempt's outcome is unknown. `None` if every attempt's outcome is known.
+    pub(crate) unknown_because: Option<Problem>,
+    /// The number of attempts started.
+    pub(crate) attempts: u32,
+    /// The last node that refused an attempt because of its timestamp.
+    pub(crate) time_refused_by: Option<NodeId>,
+    /// The last node that could not deduplicate the operation, because it started too long ago.
+    pub(crate) too_old_for: Option<NodeId>,
+}
+
+impl Failure {
+    /// The failure of an operation that made no attempt.
+    pub(crate) fn unsent(problem: Problem) -> Failure {
+        Failure {
+            outcome: OperationOutcome::NotApplied,
+            problem,
+            unknown_because: None,
+            attempts: 0,
+            time_refused_by: None,
+            too_old_for: None,
+        }
+    }
+
+    /// The failure for an operation that the [throttle](crate::cluster::throttle) rejected.
+    pub(super) fn throttled() -> Failure {
+        let text = "the cluster cannot keep up with this client; send fewer requests at once, or give them a \
+             longer deadline";
+        Failure::unsent(Problem::new(Code::Overloaded, text))
+    }
+}
+
+impl From<Failure> for ReadError {
+    fn from(failure: Failure) -> ReadError {
+        ReadError::of(failure.problem)
+    }
+}
+
+impl From<Failure> for AskError {
+    fn from(failure: Failure) -> AskError {
+        if crate::cluster::retry::is_retryable(failure.problem.code) {
+            AskError::Unavailable(failure.problem)
+        } else {
+            AskError::Refused(failure.problem)
+        }
+    }
+}
+
+impl From<Failure> for AdminError {
+    fn from(failure: Failure) -> AdminError {
+        match failure.outcome {
+            OperationOutcome::NotApplied => AdminError::NotDone(failure.problem),
+            OperationOutcome::Unknown | OperationOutcome::Committed => AdminError::Unknown(failure.problem),
         }
     }
 }

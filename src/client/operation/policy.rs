@@ -5,9 +5,9 @@ use std::time::Duration;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
 
-use super::routing::Preference;
-use super::throttle::Throttle;
 use crate::cluster::latency::RequestKind;
+use crate::cluster::routing::Preference;
+use crate::cluster::throttle::Throttle;
 use crate::options::CommonOptions;
 
 /// Which nodes may receive an operation's requests.

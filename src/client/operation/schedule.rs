@@ -21,10 +21,11 @@ use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
 
+use super::outcome::Failure;
 use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
 use super::policy::{Effect, Policy, Target};
-use super::routing::Preference;
-use super::{Failure, retry};
+use crate::cluster::retry;
+use crate::cluster::routing::Preference;
 
 /// The driver's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,15 +5,10 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Mutex;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use starling_core::time::Moment;
-use starling_core::wire::frame::LARGE_BYTES;
-
-use crate::Client;
-use crate::cluster::{Cluster, lock};
+use crate::client::Client;
+use crate::cluster::Cluster;
 
 /// The number of requests that a batch starts with. Each result allows one more.
 const IN_FLIGHT_INITIAL: usize = 16;
@@ -23,27 +18,29 @@ const IN_FLIGHT_MAX: usize = 64;
 /// The limit on the expected size of the responses that a batch waits for.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
-/// How long a large response makes batches expect more of them.
-const REMEMBERED_FOR: Duration = Duration::from_secs(2);
-
-/// The size of a client's largest recent response, and when it arrived.
-#[derive(Debug, Default)]
-pub(crate) struct ResponseSizes(Mutex<(usize, Moment)>);
-
-impl ResponseSizes {
-    pub(crate) fn record(&self, bytes: usize, now: Moment) {
-        if bytes > LARGE_BYTES && bytes >= self.largest(now) {
-            *lock(&self.0) = (bytes, now);
-        }
-    }
-
-    fn largest(&self, now: Moment) -> usize {
-        let (bytes, at) = *lock(&self.0);
-        if now.since(at) < REMEMBERED_FOR { bytes } else { 0 }
-    }
-}
-
 impl Client {
+    /// Runs many requests concurrently, and returns their results in request order. Up to 64 are in flight at a
+    /// time, and fewer if the values are large.
+    ///
+    /// Each request is routed to a replica of its own key. A batch is not atomic: some requests may fail
+    /// while others take effect.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) {
+    /// let carts = [("cart:7", "apple"), ("cart:8", "pear")];
+    /// let written = client.batch(carts.map(|(key, value)| client.put_blind(key, value))).await;
+    /// for ((key, _), result) in carts.iter().zip(written) {
+    ///     if let Err(error) = result {
+    ///         println!("{key}: {error}");
+    ///     }
+    /// }
+    /// let readings = client.batch(carts.map(|(key, _)| client.get(key))).await;
+    /// # }
+    /// ```
+    pub async fn batch<R: IntoFuture>(&self, requests: impl IntoIterator<Item = R>) -> Vec<R::Output> {
+        run(&self.cluster, requests).await
+    }
+
     /// How many requests a [batch](Client::batch) would have in flight now. For callers that schedule their own.
     #[doc(hidden)]
     #[must_use]

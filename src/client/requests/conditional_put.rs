@@ -5,11 +5,14 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::wire::client::{ReadAnswer, Written};
+use starling_core::wire::client::Written;
 
 use super::put::Put;
-use super::receipt::Receipt;
+use crate::client::{Client, bytes_of};
 use crate::error::WriteError;
+use crate::results::decided::Decided;
+use starling_core::causality::Condition;
+use starling_core::wire::client::Mutation;
 
 /// A put or delete guarded by a [`Condition`](crate::Condition). Set any options, then await it.
 ///
@@ -18,30 +21,39 @@ use crate::error::WriteError;
 #[must_use = "a write does nothing until it is awaited"]
 pub struct ConditionalPut(Put);
 
-/// The result of a conditional write.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decided {
-    /// The condition held and the write was committed.
-    Done(Receipt),
-    /// The condition did not hold. Nothing was changed.
-    NotDone(Found),
-}
+impl Client {
+    /// Writes a value only if `condition` holds (compare-and-set, CAS).
+    ///
+    /// Conditional writes to a key are linearizable. During a partition, they succeed only on the side that
+    /// has a majority of the key's replicas.
+    ///
+    /// ```no_run
+    /// # use starling::client::{Client, Condition, Decided, WriteError};
+    /// # async fn example(client: &Client) -> Result<(), WriteError> {
+    /// match client.put_if("leader", Condition::Absent, "n1").await? {
+    ///     Decided::Done(_) => println!("n1 leads"),
+    ///     Decided::NotDone(found) => println!("{:?} leads", found.values),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// After the first conditional write, majority reads of the key are linearizable too, and a plain write
+    /// succeeds only if the key has not changed since the client read it. If the condition fails on a plain key, the
+    /// key stays plain. Conditional writes always use a majority, and are refused for a counter or a key with siblings.
+    pub fn put_if(
+        &self,
+        key: impl AsRef<[u8]>,
+        condition: Condition,
+        value: impl Into<Bytes>,
+    ) -> ConditionalPut {
+        let mutation = Mutation::PutIf { condition, value: value.into(), ttl: None };
+        ConditionalPut::new(self.write(bytes_of(key), mutation))
+    }
 
-/// The state of a key at the time a condition on it failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// The key's current values; empty if the key is absent. There is more than one only if values were
-    /// written concurrently before the key's first conditional write.
-    pub values: Vec<Bytes>,
-    /// The version of the newest value, for [`Condition::Version`](crate::Condition::Version).
-    pub version: Option<u64>,
-}
-
-impl Decided {
-    /// Returns whether the write was committed.
-    #[must_use]
-    pub fn is_done(&self) -> bool {
-        matches!(self, Decided::Done(_))
+    /// Deletes a key only if `condition` holds. See [`put_if`](Client::put_if).
+    pub fn delete_if(&self, key: impl AsRef<[u8]>, condition: Condition) -> ConditionalPut {
+        ConditionalPut::new(self.write(bytes_of(key), Mutation::DeleteIf { condition }))
     }
 }
 
@@ -93,14 +105,5 @@ impl IntoFuture for ConditionalPut {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
-    }
-}
-
-impl From<ReadAnswer> for Found {
-    fn from(answer: ReadAnswer) -> Found {
-        Found {
-            version: answer.values.last().map(|newest| newest.dot.at.0),
-            values: answer.values.into_iter().filter_map(|sibling| sibling.value).collect(),
-        }
     }
 }

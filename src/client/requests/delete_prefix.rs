@@ -10,8 +10,9 @@ use starling_core::wire::client::{Code, Level, Problem};
 use thiserror::Error;
 
 use super::list::KeyPage;
+use crate::client::Client;
+use crate::client::bytes_of;
 use crate::error::WriteError;
-use crate::{Client, bytes_of};
 
 /// Keys per listing request.
 const PAGE_KEYS: u64 = 1_000;

@@ -12,15 +12,17 @@ use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer, Request};
 
-use super::direct_read::{self, DirectRequests, DirectResult};
-use super::reading::Reading;
+use crate::client::{Client, bytes_of};
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
+use crate::cluster::routing::Preference;
 use crate::error::ReadError;
 use crate::operation::outcome::AttemptOutcome;
-use crate::operation::routing::Preference;
 use crate::operation::{self, Interpretation, Operation, Policy, Target};
 use crate::options::{CommonOptions, ReadOptions};
+use crate::read::direct::{DirectRequests, DirectResult, ReplicaIds};
+use crate::results::reading::Reading;
+use starling_core::ring::entry::Name;
 
 /// A client hedges, and reads directly, once it has timed this many reads.
 const READS_BEFORE_HEDGING: u32 = 32;
@@ -32,6 +34,52 @@ pub struct Get {
     cluster: Arc<Cluster>,
     key: Bytes,
     options: ReadOptions,
+}
+
+impl Client {
+    /// Performs one direct read from the named nodes, whether or not they are replicas of the key. Returns
+    /// `None` unless they agree.
+    #[doc(hidden)]
+    pub async fn get_from(
+        &self,
+        key: &Bytes,
+        atomic: bool,
+        names: &[String],
+        deadline: Duration,
+    ) -> Option<ReadAnswer> {
+        let mut nodes = ReplicaIds::new();
+        for name in names {
+            nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);
+        }
+        let now = self.cluster.now();
+        match DirectRequests::send(&self.cluster, key, atomic, nodes, now, now + deadline)
+            .result(&self.cluster, now + deadline)
+            .await
+        {
+            DirectResult::Agreed(answer) => Some(answer),
+            DirectResult::Failed | DirectResult::Pending => None,
+        }
+    }
+
+    /// Reads a key. The result holds all of its concurrent values, and the [`Context`] that a write needs to
+    /// replace them.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use starling::client::Level;
+    ///
+    /// let reading = client.get("greeting").r(Level::All).await?;
+    /// match reading.single() {
+    ///     Ok(None) => println!("nothing there"),
+    ///     Ok(Some(value)) => println!("{value:?}"),
+    ///     Err(conflict) => println!("{conflict}; the latest is {:?}", reading.latest()),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Get {
+        Get::new(Arc::clone(&self.cluster), bytes_of(key))
+    }
 }
 
 impl Get {
@@ -106,7 +154,7 @@ impl Get {
         let (started, options) = (self.cluster.now(), self.options.common);
         let admitted =
             operation::admit(&self.cluster, &self.cluster.read_throttle, 1, options.deadline).await;
-        let permit = admitted.map_err(ReadError::new)?;
+        let permit = admitted.map_err(ReadError::from)?;
         let (answer, node) = match self.start_directly(started) {
             Some(direct) => self.finish_directly(started, direct).await?,
             None => self.ask_coordinator(started, options, &[]).await?,
@@ -124,7 +172,7 @@ impl Get {
             return None;
         }
         let (now, deadline) = (cluster.now(), started + options.common.deadline);
-        let (replicas, late_after) = direct_read::choose_replicas(cluster, key, options.r, now)?;
+        let (replicas, late_after) = crate::read::direct::choose_replicas(cluster, key, options.r, now)?;
         // Leave at least half of the time for the coordinator.
         let hedge_at = now + hedge_within_limits(late_after, cluster).min(deadline.since(now) / 2);
         Some(DirectAttempt {
@@ -195,7 +243,7 @@ impl Get {
         // Boxed, because most reads are direct, and their futures should stay small.
         let success = Box::pin(operation::run_admitted(cluster, policy, started, read))
             .await
-            .map_err(ReadError::new)?;
+            .map_err(ReadError::from)?;
         if cluster.first_reads.load(Ordering::Relaxed) < READS_BEFORE_HEDGING {
             cluster.first_reads.fetch_add(1, Ordering::Relaxed);
         }

@@ -2,8 +2,8 @@
 //!
 //! A lease's value expires, and has the form `HOLDER (starling-lease) NONCE`.
 
-use super::reading::Reading;
-use crate::Lease;
+use crate::requests::lease::Lease;
+use crate::results::reading::Reading;
 
 impl Reading {
     /// Whether the key may be a held lease: it has a single, expiring value with the lease marker.

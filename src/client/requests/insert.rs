@@ -10,13 +10,13 @@ use starling_core::wire::client::{Answer, Code, Level, Request};
 use starling_core::wire::insert::{Insert, Insertion};
 
 use super::batch;
-use crate::Client;
+use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
-use crate::cluster::topology_refresh::resynchronise;
+use crate::cluster::retry;
+use crate::cluster::routing::{self, Preference};
 use crate::operation::outcome::OperationOutcome;
-use crate::operation::retry;
-use crate::operation::routing::{self, Preference};
+use crate::operation::topology_refresh::resynchronise;
 use crate::operation::{self, Interpretation, Operation, Policy, Target};
 use crate::options::CommonOptions;
 

@@ -10,13 +10,14 @@ use starling_core::wire::client::{
     ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
 };
 
+use crate::client::Client;
+use crate::client::bytes_of;
 use crate::cluster::Cluster;
-use crate::cluster::topology_refresh::refresh;
 use crate::error::{AdminError, AskError, ReadError};
 use crate::operation::query::{Query, TOPOLOGY};
+use crate::operation::topology_refresh::refresh;
 use crate::operation::{self, Target};
 use crate::options::CommonOptions;
-use crate::{Client, bytes_of};
 
 impl Client {
     /// Reports which replica holds which sibling of a key, and what is blocking garbage collection of its
@@ -37,7 +38,7 @@ impl Client {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let result =
             operation::run(&self.cluster, self.cluster.policy(target, self.common()), TOPOLOGY).await;
-        result.map(|success| success.value).map_err(AskError::new)
+        result.map(|success| success.value).map_err(AskError::from)
     }
 
     /// Fetches the named node's view of the members and the ring.
@@ -45,7 +46,7 @@ impl Client {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let result =
             operation::run(&self.cluster, self.cluster.policy(target, self.common()), TOPOLOGY).await;
-        result.map(|success| success.value).map_err(AskError::new)
+        result.map(|success| success.value).map_err(AskError::from)
     }
 
     /// Asks one node which Starling version each node runs. The node to ask is chosen as for
@@ -87,7 +88,7 @@ impl Client {
         let query = Query { request: Request::ReadLocal(ReadLocal { key: bytes_of(key) }), extract };
         let once = CommonOptions { attempts: 1, ..self.common() };
         let result = operation::run(&self.cluster, self.cluster.policy(target, once), query).await;
-        result.map(|success| success.value).map_err(AskError::new)
+        result.map(|success| success.value).map_err(AskError::from)
     }
 
     /// Sends one poll for a watch. Returns the page of changes and the node that sent it.
@@ -100,7 +101,7 @@ impl Client {
         let query = Query { request: Request::PollChanges(ask), extract };
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let result = operation::run(&self.cluster, self.cluster.policy(target, self.common()), query).await;
-        result.map(|success| (success.value, success.node)).map_err(ReadError::new)
+        result.map(|success| (success.value, success.node)).map_err(ReadError::from)
     }
 
     /// Fetches the named node's status.
@@ -153,7 +154,7 @@ impl Client {
         let query = Query { request, extract };
         let once = CommonOptions { attempts: 1, ..self.common() };
         let result = operation::run(&self.cluster, self.cluster.policy(target, once), query).await;
-        result.map(|success| success.value).map_err(AdminError::new)
+        result.map(|success| success.value).map_err(AdminError::from)
     }
 
     async fn ask<T>(
@@ -164,7 +165,7 @@ impl Client {
     ) -> Result<T, AskError> {
         let query = Query { request, extract };
         let result = operation::run(&self.cluster, self.cluster.policy(target, self.common()), query).await;
-        result.map(|success| success.value).map_err(AskError::new)
+        result.map(|success| success.value).map_err(AskError::from)
     }
 
     fn common(&self) -> CommonOptions {

@@ -10,10 +10,11 @@ use starling_core::codec;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
 
-use super::conditional_put::{Decided, Found};
+use crate::client::Client;
+use crate::client::bytes_of;
 use crate::error::WriteError;
 use crate::platform::Platform;
-use crate::{Client, bytes_of};
+use crate::results::decided::{Decided, Found};
 
 /// The holder considers its lease expired this much earlier than other clients do, because node clocks may
 /// differ by half a second.

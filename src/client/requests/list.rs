@@ -12,6 +12,7 @@ use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
 use super::batch;
 use super::get::Get;
+use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
 use crate::error::ReadError;
@@ -44,6 +45,31 @@ pub struct KeyPage {
     /// The cursor to pass to [`List::after`] for the next page, or `None` if there are no more keys. It never
     /// expires: neither the client nor the nodes keep any state for it.
     pub next: Option<Bytes>,
+}
+
+impl Client {
+    /// Lists the keys that start with `prefix`, in byte order. An empty prefix matches every key. A page
+    /// holds up to 1,000 keys unless you set [`List::limit`].
+    ///
+    /// A key that exists for the whole duration of the listing appears exactly once, even while nodes fail,
+    /// join or leave. A key that is written or deleted during the listing may or may not appear.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut page = client.list("cart:").await?;
+    /// loop {
+    ///     for key in &page.keys {
+    ///         println!("{}", String::from_utf8_lossy(key));
+    ///     }
+    ///     let Some(next) = page.next else { break };
+    ///     page = client.list("cart:").after(next).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn list(&self, prefix: impl AsRef<[u8]>) -> List {
+        List::new(Arc::clone(&self.cluster), prefix.as_ref())
+    }
 }
 
 impl List {
@@ -156,7 +182,7 @@ impl List {
         let query = Query { request: Request::ListKeys(ask), extract };
         let policy =
             Policy { kind: RequestKind::of(&query.request), ..self.cluster.policy(target, self.options) };
-        Ok(operation::run(&self.cluster, policy, query).await.map_err(ReadError::new)?.value)
+        Ok(operation::run(&self.cluster, policy, query).await.map_err(ReadError::from)?.value)
     }
 
     /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,

@@ -7,7 +7,12 @@ use bytes::Bytes;
 use starling_core::causality::Item;
 use starling_core::wire::client::{MapEdit, ReadAnswer};
 
-use crate::{Client, Context, Get, Put, Reading, bytes_of};
+use crate::client::Client;
+use crate::client::bytes_of;
+use crate::requests::get::Get;
+use crate::requests::put::Put;
+use crate::results::context::Context;
+use crate::results::reading::Reading;
 
 /// The most data in one write of [`Client::replace_with_items`], unless a single item is larger.
 const ITEMS_BYTES_MAX: usize = 1_200 << 10;

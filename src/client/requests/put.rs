@@ -18,18 +18,20 @@ use starling_core::wire::client::{
 };
 use starling_core::wire::frame::LARGE_BYTES;
 
-use super::conditional_put::Decided;
-use super::receipt::Receipt;
-use crate::Client;
+use crate::client::Client;
+use crate::client::bytes_of;
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
 use crate::cluster::node_time::NodeTime;
-use crate::cluster::topology_refresh::resynchronise;
+use crate::cluster::routing::Preference;
 use crate::error::{UnknownOutcome, WriteError};
 use crate::operation::outcome::{AttemptOutcome, OperationOutcome};
-use crate::operation::routing::Preference;
+use crate::operation::topology_refresh::resynchronise;
 use crate::operation::{self, Effect, Failure, Interpretation, Operation, Policy, Success, Target};
 use crate::options::{CommonOptions, WriteOptions};
+use crate::results::context::Context;
+use crate::results::decided::Decided;
+use crate::results::receipt::Receipt;
 
 /// The delay before retrying a write under a new operation id, after a node rejected the old id as expired.
 const RESTART_AFTER: Duration = Duration::from_millis(50);
@@ -54,6 +56,7 @@ const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Put {
     cluster: Arc<Cluster>,
+    atomic_queues: Arc<crate::atomic::queue::Queues>,
     key: Bytes,
     /// The TTL is filled in from `expiry` when the operation starts.
     mutation: Mutation,
@@ -98,11 +101,93 @@ impl Expiry {
     }
 }
 
+impl Client {
+    /// Writes a value that replaces the values returned by an earlier read. `seen`, the context of that read,
+    /// identifies both the key and the values to replace.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let reading = client.get("greeting").await?;
+    /// let receipt = client.put_with(reading.context(), "hello").await?;
+    /// assert!(receipt.siblings > 1 || client.get("greeting").await?.values() == ["hello"]);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn put_with(&self, seen: &Context, value: impl Into<Bytes>) -> Put {
+        let token = seen.token().cloned();
+        self.write(seen.key().clone(), Mutation::Put { value: value.into(), context: token, ttl: None })
+    }
+
+    /// Writes a value without reading the key first.
+    ///
+    /// A blind put replaces nothing: existing values remain as siblings, and reads return all of them. Use it
+    /// for keys that are written only once, and [`set`](Client::set) or [`update`](Client::update) otherwise.
+    pub fn put_blind(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
+        self.write(bytes_of(key), Mutation::Put { value: value.into(), context: None, ttl: None })
+    }
+
+    /// Deletes a key: reads it from a majority, and deletes the values that this read finds. A concurrent write
+    /// survives, however late or often the delete is retried.
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Put {
+        self.write(bytes_of(key), Mutation::Delete { context: None })
+    }
+
+    /// Deletes the values returned by an earlier read, and keeps any written since. If that read found no
+    /// record of the key, there is nothing to delete and the call fails with
+    /// [`NotApplied`](WriteError::NotApplied).
+    pub fn delete_with(&self, seen: &Context) -> Put {
+        self.write(seen.key().clone(), Mutation::Delete { context: seen.token().cloned() })
+            .requiring_context()
+    }
+
+    /// Adds `number`, which may be negative, to a counter. An absent key counts as 0, and reads return the
+    /// total as text.
+    ///
+    /// No increment is lost or counted twice, however many clients increment concurrently, even on both sides
+    /// of a partition. Each side needs a replica of the key, and enough other nodes to make up the quorum.
+    ///
+    /// Retries go to the node that received the first attempt, which deduplicates them. If that node restarts
+    /// before it replies, the result is [`Unknown`](WriteError::Unknown): the increment may or may not have
+    /// been applied.
+    ///
+    /// Increments use a [sloppy](Put::sloppy) quorum by default: a hint that another node stores for an
+    /// unreachable replica counts towards the majority, so reads and backups can miss a committed increment
+    /// until its hints are delivered. [`Put::strict`] counts only replicas, and so does `w(Level::All)`.
+    /// [`Receipt::acks`] lists the replicas that have the increment, and [`Receipt::hinted`] the nodes with a hint.
+    ///
+    /// Once the key has had an [atomic update](Client::atomic) or a conditional write, increments run as atomic ones
+    /// too, and need a majority whatever their consistency level.
+    ///
+    /// To reset a counter, subtract the value you read. A delete, or a put with the context of a read,
+    /// discards the counter along with any concurrent increments. Unless they are [strict](Put::strict), that includes
+    /// later increments on the small side of a partition. A put without a context is rejected.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.increment("visits", 1).await?;
+    /// if let Some(visits) = client.get("visits").await?.latest() {
+    ///     println!("{} visits", String::from_utf8_lossy(visits));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn increment(&self, key: impl AsRef<[u8]>, number: i64) -> Put {
+        self.write(bytes_of(key), Mutation::Increment { by: number })
+    }
+
+    /// Makes any kind of change. A TTL in `mutation` is ignored; use [`Put::ttl`].
+    #[doc(hidden)]
+    pub fn write(&self, key: Bytes, mutation: Mutation) -> Put {
+        Put::new(self.clone(), key, mutation)
+    }
+}
+
 impl Put {
-    pub(crate) fn new(cluster: Arc<Cluster>, key: Bytes, mutation: Mutation) -> Put {
+    pub(crate) fn new(Client { cluster, atomic_queues }: Client, key: Bytes, mutation: Mutation) -> Put {
         let options = WriteOptions::new(&cluster.options.deadlines);
         Put {
             cluster,
+            atomic_queues,
             key,
             deletes_key: mutation == Mutation::Delete { context: None },
             mutation,
@@ -384,7 +469,9 @@ impl Put {
     ) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let started = self.cluster.now();
         let key =
-            Client { cluster: Arc::clone(&self.cluster) }.atomic(&self.key).deadline(until.since(started));
+            Client { cluster: Arc::clone(&self.cluster), atomic_queues: Arc::clone(&self.atomic_queues) }
+                .atomic(&self.key)
+                .deadline(until.since(started));
         let result = key.wait_for_owners(self.options.common.wait_for_owners).increment_for_put(by).await;
         let finished = result.map_err(|error| {
             let is_unknown = matches!(error, WriteError::Unknown(_));
@@ -411,6 +498,7 @@ impl Put {
     async fn run_operation(self, was_withdrawn: &mut bool) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let Put {
             cluster,
+            atomic_queues: _,
             key,
             mutation,
             requires_context,

@@ -7,10 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::wire::client::{Code, Level, Problem};
 
-use super::conditional_put::Decided;
-use super::receipt::Receipt;
+use crate::client::Client;
+use crate::client::bytes_of;
 use crate::error::WriteError;
-use crate::{Client, bytes_of};
+use crate::results::decided::Decided;
+use crate::results::receipt::Receipt;
 
 /// A write that replaces a key's current values. Set any options, then await it. Created by [`Client::set`].
 #[derive(Clone)]

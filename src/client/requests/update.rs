@@ -14,14 +14,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_core::wire::client::{Code, Mutation, Problem};
 
-use super::conditional_put::Decided;
 use super::get::Get;
 use super::put::Put;
-use super::reading::Reading;
-use super::receipt::Receipt;
-use crate::cluster::Cluster;
+use crate::client::{Client, bytes_of};
 use crate::error::{ReadError, Unmerged, UnmergedReason, UpdateError, WriteError};
 use crate::options::{ReadOptions, WriteOptions};
+use crate::results::decided::Decided;
+use crate::results::reading::Reading;
+use crate::results::receipt::Receipt;
 
 /// The maximum number of writes in one update. Any siblings that remain are left for the next update to
 /// merge.
@@ -68,6 +68,93 @@ pub enum Updated {
     Kept(Reading),
 }
 
+impl Client {
+    /// Reads a key, modifies it and writes it back. This is the usual way to write.
+    ///
+    /// `change` receives all of the key's current values (an empty slice if the key is absent). Its result is
+    /// written with the context of the read, and therefore replaces exactly those values. `change` can return
+    /// anything that converts into an [`Edit`]: a value, or an `Option` in which `None` deletes the key.
+    ///
+    /// If another client writes the key concurrently, both values are kept and the update runs another round,
+    /// up to five in all. In those rounds `change` finds **its own earlier result** among the values, so it
+    /// must be idempotent, like adding to a set. For a change that is not idempotent, such as appending to a
+    /// list, use [`update_merging`](Client::update_merging). For counters, use
+    /// [`increment`](Client::increment).
+    ///
+    /// On a key that has had a conditional write, a concurrent change makes the write fail instead of
+    /// creating a sibling. The update then starts over with the new value, and keeps trying until the request
+    /// deadline.
+    ///
+    /// # Errors
+    ///
+    /// An error does not always mean that the change failed. [`CommittedWithConflict`] means that it **is
+    /// committed** but the concurrent values could not be merged, because new ones kept arriving or the key
+    /// became unavailable. Do not retry such an update, because that would apply the change twice. The next
+    /// update of the key merges the values. See [`UpdateError`] for the other variants.
+    #[must_use = "the change may be committed despite an error: see `UpdateError::committed`"]
+    pub async fn update<E: Into<Edit>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(&[Bytes]) -> E,
+    ) -> Result<Updated, UpdateError> {
+        let change = |round: Round<'_>| change(round.values).into();
+        run(self, bytes_of(key), true, change).await
+    }
+
+    /// Like [`update`](Client::update), but with separate closures for merging and changing, so the change
+    /// need not be idempotent.
+    ///
+    /// `merge` combines concurrent values into one. It is called once in each round that finds more than one
+    /// value. `change` is applied to the merged value exactly once.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let updated = client
+    ///     .update_merging(
+    ///         "log",
+    ///         |logs| logs.join(&b'\n'),
+    ///         |log| [log.as_deref().unwrap_or_default(), b"one more line\n"].concat(),
+    ///     )
+    ///     .await;
+    /// // Retrying a committed update would append the line twice.
+    /// if let Err(error) = updated
+    ///     && error.committed().is_none()
+    /// {
+    ///     return Err(error.into());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As with [`update`](Client::update), the change may be committed even though an error is returned.
+    ///
+    /// On a key that has had a conditional write, a concurrent change fails the update with
+    /// [`NotApplied`](WriteError::NotApplied), because `change` cannot be called again.
+    #[must_use = "the change may be committed despite an error: see `UpdateError::committed`"]
+    pub async fn update_merging<M: Into<Bytes>, E: Into<Edit>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut merge: impl FnMut(&[Bytes]) -> M,
+        change: impl FnOnce(Option<Bytes>) -> E,
+    ) -> Result<Updated, UpdateError> {
+        let mut change = Some(change);
+        let rounds = |round: Round<'_>| {
+            let merged = match round.values {
+                [] => None,
+                [value] => Some(value.clone()),
+                several => Some(merge(several).into()),
+            };
+            match change.take().filter(|_| round.is_first) {
+                Some(change) => change(merged).into(),
+                None => merged.into(),
+            }
+        };
+        run(self, bytes_of(key), false, rounds).await
+    }
+}
+
 /// The input to one round of an update.
 pub(crate) struct Round<'a> {
     pub(crate) values: &'a [Bytes],
@@ -78,15 +165,16 @@ pub(crate) struct Round<'a> {
 /// Runs an update. If `change_can_repeat` is set, `change` is called again when the write is rejected because
 /// the key is a register that has changed since the read.
 pub(crate) async fn run(
-    cluster: Arc<Cluster>,
+    client: &Client,
     key: Bytes,
     change_can_repeat: bool,
     mut change: impl FnMut(Round<'_>) -> Edit,
 ) -> Result<Updated, UpdateError> {
+    let cluster = &client.cluster;
     let deadlines = &cluster.options.deadlines;
     let (read_options, write_options) = (ReadOptions::new(deadlines), WriteOptions::new(deadlines));
     assert_eq!(read_options.common, write_options.common);
-    let read = || Get::new(Arc::clone(&cluster), key.clone()).run();
+    let read = || Get::new(Arc::clone(cluster), key.clone()).run();
     let until = cluster.now() + write_options.common.deadline;
     let write = |reading: &Reading, edit: Edit| {
         let value = match edit {
@@ -94,9 +182,7 @@ pub(crate) async fn run(
             Edit::Delete | Edit::Keep => None,
         };
         let token = reading.context().token().cloned();
-        Put::new(Arc::clone(&cluster), key.clone(), Mutation::plain(value, token))
-            .options(write_options)
-            .decide()
+        Put::new(client.clone(), key.clone(), Mutation::plain(value, token)).options(write_options).decide()
     };
 
     // The receipt for this update's last committed write.

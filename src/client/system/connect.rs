@@ -11,9 +11,11 @@ use starling_transport::certificate::Credentials;
 use starling_transport::validity::Lifetime;
 
 use super::System;
-use crate::cluster::lock;
+use crate::client::Client;
+use crate::error::ConnectError;
+use crate::lock::lock;
+use crate::options::Deadlines;
 use crate::options::Settings;
-use crate::{Client, ConnectError, Deadlines};
 
 /// Options for [`Client::connect`](crate::Client::connect).
 #[derive(Clone, Debug)]

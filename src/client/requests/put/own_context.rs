@@ -17,7 +17,7 @@ use crate::operation::outcome::OperationOutcome;
 use crate::operation::{Failure, Success};
 use crate::options::WriteOptions;
 use crate::requests::get::Get;
-use crate::requests::reading::Reading;
+use crate::results::reading::Reading;
 
 impl Put {
     /// Lets the coordinator of each attempt read what a delete removes.

@@ -11,6 +11,7 @@
 //! write whose first coordinator does not respond. Replies are processed in arrival order, and a late reply
 //! to an earlier attempt still counts.
 
+use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
@@ -19,7 +20,11 @@ use futures_lite::future::Boxed;
 use smallvec::SmallVec;
 use starling_core::wire::client::{Answer, Problem};
 
-use crate::cluster::connection::Connection;
+/// A connection's requests that await a response.
+pub(crate) trait PendingRequests: fmt::Debug + Send + Sync {
+    /// Abandons a request. Its response will be ignored.
+    fn forget(&self, id: u64);
+}
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +71,7 @@ struct State {
 
 #[derive(Debug)]
 struct SentRequest {
-    connection: Arc<Connection>,
+    connection: Arc<dyn PendingRequests>,
     /// The number of the request on its connection.
     request: u64,
     attempt: u32,
@@ -100,7 +105,12 @@ impl ReplySender {
     /// Records that an attempt is about to be sent over `connection` as request number `request`. Returns
     /// false if the operation has ended or the attempt was withdrawn, in which case the caller must not send
     /// it.
-    pub(crate) fn register_request(&self, connection: Arc<Connection>, request: u64, attempt: u32) -> bool {
+    pub(crate) fn register_request(
+        &self,
+        connection: Arc<dyn PendingRequests>,
+        request: u64,
+        attempt: u32,
+    ) -> bool {
         let mut state = self.state();
         let is_wanted = !state.closed && !state.withdrawn.contains(&attempt);
         if is_wanted {

@@ -2,24 +2,21 @@
 //! sends the requests and collects the responses. See `docs/design/quorums.md`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
-use starling_core::ring::entry::Name;
 use starling_core::time::Moment;
 use starling_core::wire::client::{DirectRead, Level, ReadAnswer, Request};
 use starling_core::wire::direct_read::agreed;
 
-use crate::Client;
 use crate::cluster::Cluster;
 use crate::cluster::connection::Attempt;
 use crate::cluster::latency::RequestKind;
-use crate::operation::replies::{Reply, ReplyReceiver};
-use crate::operation::routing::{self, Preference, Reachability};
+use crate::cluster::replies::{Reply, ReplyReceiver};
+use crate::cluster::routing::{self, Preference, Reachability};
 
 /// The replicas that a direct read queries. The first returns the values; the others return only a hash.
 pub(crate) type ReplicaIds = SmallVec<[NodeId; 3]>;
@@ -38,28 +35,6 @@ pub(crate) enum DirectResult {
     Failed,
     /// Some replicas have not responded yet.
     Pending,
-}
-
-/// Whether atomic direct reads succeed often enough to be worth trying. They fail on keys that are being written.
-#[derive(Debug, Default)]
-pub(crate) struct DirectReadCredit(AtomicI32);
-
-impl DirectReadCredit {
-    const SUCCESS: i32 = 16;
-    const FAILURE: i32 = -48;
-    const MAX: i32 = 1_024;
-
-    /// Each read that is denied earns a little credit, so that a few still try.
-    pub(crate) fn allows_read(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= 0 || self.0.fetch_add(1, Ordering::Relaxed) >= 0
-    }
-
-    pub(crate) fn record(&self, has_succeeded: bool) {
-        let change = if has_succeeded { Self::SUCCESS } else { Self::FAILURE };
-        // A lost update does no harm.
-        self.0
-            .store((self.0.load(Ordering::Relaxed) + change).clamp(-Self::MAX, Self::MAX), Ordering::Relaxed);
-    }
 }
 
 /// Picks the least busy majority of the key's nearest replicas, and says when their responses count as late.
@@ -158,31 +133,5 @@ impl DirectRequests {
             .filter(|(_, number)| !self.replies.has_arrived(*number))
             .map(|(replica, _)| *replica)
             .collect()
-    }
-}
-
-impl Client {
-    /// Performs one direct read from the named nodes, whether or not they are replicas of the key. Returns
-    /// `None` unless they agree.
-    #[doc(hidden)]
-    pub async fn get_from(
-        &self,
-        key: &Bytes,
-        atomic: bool,
-        names: &[String],
-        deadline: Duration,
-    ) -> Option<ReadAnswer> {
-        let mut nodes = ReplicaIds::new();
-        for name in names {
-            nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);
-        }
-        let now = self.cluster.now();
-        match DirectRequests::send(&self.cluster, key, atomic, nodes, now, now + deadline)
-            .result(&self.cluster, now + deadline)
-            .await
-        {
-            DirectResult::Agreed(answer) => Some(answer),
-            DirectResult::Failed | DirectResult::Pending => None,
-        }
     }
 }

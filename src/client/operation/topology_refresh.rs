@@ -7,9 +7,10 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Problem, Topology};
 
-use super::node_time::{NodeTime, Trust};
-use super::view::{ClusterView, has_ring};
-use super::{Cluster, lock};
+use crate::cluster::Cluster;
+use crate::cluster::node_time::{NodeTime, Trust};
+use crate::cluster::view::{ClusterView, has_ring};
+use crate::lock::lock;
 use crate::operation::query::TOPOLOGY;
 use crate::operation::{self, Policy, Success, Target};
 use crate::options::CommonOptions;

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use starling_core::causality::{OperationId, number_in};
 use starling_core::wire::client::{Mutation, Replace};
 
-use super::updater::Updater;
-use super::{AtomicEntry, AtomicKey, add};
-use crate::WriteError;
+use super::atomic_key::{AtomicKey, add};
+use crate::atomic::entry::AtomicEntry;
+use crate::atomic::updater::Updater;
+use crate::error::WriteError;
 
 impl AtomicKey {
     /// Like [`increment`](AtomicKey::increment), but counts at most once however many clients send it with
