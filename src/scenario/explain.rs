@@ -1,7 +1,7 @@
 //! `explain` without `via`, at the lab's prompt and in a scenario. It asks each replica directly, so it shows all
 //! sides of a partition.
 
-use starling_client::{Client, Name};
+use starling_client::{AskError, Client, Name};
 use starling_core::causality::Record;
 use starling_core::codec;
 use starling_core::id::NodeId;
@@ -33,6 +33,12 @@ pub async fn read_replicas(
 }
 
 async fn read(client: Result<Client, String>, node: &str, key: &[u8]) -> Result<Option<Record>, String> {
-    let local = client?.local_record(&Name::new(node)?, key).await.map_err(|error| error.to_string())?;
+    let (client, node) = (client?, Name::new(node)?);
+    let mut local = client.local_record(&node, key).await;
+    // The connection may have been to an earlier process. A request that retries replaces it.
+    if matches!(local, Err(AskError::Unavailable(_))) && client.status(&node).await.is_ok() {
+        local = client.local_record(&node, key).await;
+    }
+    let local = local.map_err(|error| error.to_string())?;
     local.record.map(|encoded| codec::decode(&encoded).map_err(|error| error.to_string())).transpose()
 }
