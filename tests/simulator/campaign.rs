@@ -80,11 +80,10 @@ fn run_all(seeds: Range<u64>, options: impl Fn(u64) -> Options + Sync) -> (Total
 
 /// Prints the failing runs, shrinking the first few.
 fn tell(failed: &[Report]) {
-    for (index, report) in failed.iter().enumerate() {
+    for report in failed {
         println!("seed {}: {}", report.options.seed, report.violations[0]);
-        if index >= SHRUNK_MAX {
-            continue;
-        }
+    }
+    for report in failed.iter().take(SHRUNK_MAX) {
         match shrink(&report.options, RUNS_MAX, &mut |_| ControlFlow::Continue(())) {
             Some(shrunk) => println!("shrunk from {} to {}\n{}", shrunk.before, shrunk.after, shrunk.report),
             None => println!("the failure did not reproduce:\n{report}"),
