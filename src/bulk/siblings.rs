@@ -56,7 +56,7 @@ pub(crate) async fn store(
 
 /// Runs a write, and explains the refusals of a register (a CAS key).
 pub(crate) async fn write(put: Put) -> Result<(), Problem> {
-    let message = match put.decide().await {
+    let message = match put.even_a_counter().decide().await {
         Ok(decided) if decided.is_done() => return Ok(()),
         Ok(_) => "the key uses conditional writes, and another client is writing it; try again",
         Err(error) if error.problem().is(&Reason::KeyIsARegister) => {

@@ -16,10 +16,7 @@ pub enum Exemption {
     RingChange,
     StuckRing,
     ForgottenWrite,
-    LateDelete,
     SeveralDots,
-    RetriedCounterDelete,
-    WithdrawnIncrement,
     ExpiredLateIncrement,
     RetriedCondition,
     MapReplacedByPut,
@@ -33,16 +30,13 @@ pub enum Exemption {
 }
 
 /// All exemptions, with their names in reports and in the manual.
-pub const EXEMPTIONS: [(Exemption, &str); 19] = [
+pub const EXEMPTIONS: [(Exemption, &str); 16] = [
     (Exemption::LostCopy, "lost-copy"),
     (Exemption::SloppyWrite, "sloppy-write"),
     (Exemption::RingChange, "ring-change"),
     (Exemption::StuckRing, "stuck-ring"),
     (Exemption::ForgottenWrite, "forgotten-write"),
-    (Exemption::LateDelete, "late-delete"),
     (Exemption::SeveralDots, "several-dots"),
-    (Exemption::RetriedCounterDelete, "retried-counter-delete"),
-    (Exemption::WithdrawnIncrement, "withdrawn-increment"),
     (Exemption::ExpiredLateIncrement, "expired-late-increment"),
     (Exemption::RetriedCondition, "retried-condition"),
     (Exemption::MapReplacedByPut, "map-replaced-by-put"),

@@ -146,8 +146,6 @@ pub struct History {
     pub leases_owed: u32,
     /// Each time that all clocks jumped, and when the last node had followed them.
     pub time_steps: Vec<(Moment, Moment)>,
-    /// The periods in which a virtual machine was paused, in order of their starts.
-    pub vm_pauses: Vec<(Moment, Moment)>,
     /// The periods in which a node on a resumed virtual machine had not yet made up for the time that it lost.
     pub lost_time: Vec<(NodeId, Moment, Moment)>,
     /// The periods in which such a node shared these slots with a replica that did not know the time, and so could
@@ -189,6 +187,9 @@ pub struct History {
     /// index of the operation. The write's client saw its value under that dot, even if no read did.
     #[serde(skip)]
     pub downgraded_dots: BTreeMap<usize, Dot>,
+    /// The first response that named fewer replicas than its client had asked for.
+    #[serde(skip)]
+    pub short_quorum: Option<ShortQuorum>,
     /// The number of hints left on each node at the end, for the nodes that reported it.
     pub hints: Vec<(String, u64)>,
     /// For each key, the final read from all replicas after healing.
@@ -215,6 +216,15 @@ pub struct Operation {
     /// The deadline by which the operation had to succeed because enough of the cluster was healthy, or
     /// `None` if it was allowed to fail. Checked by [`liveness`](super::invariants::liveness).
     pub must_succeed_by: Option<Moment>,
+}
+
+/// A successful read or strict write whose response names too few replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShortQuorum {
+    pub key: Bytes,
+    pub at: Moment,
+    pub level: Level,
+    pub replicas: usize,
 }
 
 /// A value with a TTL, and the reads of its key.
@@ -389,7 +399,6 @@ impl fmt::Display for Action {
                     Basis::Shown(shown) if shown.is_empty() => write!(f, "blind)"),
                     Basis::Shown(shown) => write!(f, "after {shown:?})"),
                     Basis::CurrentValues => write!(f, "without a context)"),
-                    Basis::Blind => write!(f, "blind)"),
                     Basis::Nothing => write!(f, "with an invalid context)"),
                 }
             }
@@ -406,10 +415,8 @@ impl fmt::Display for Action {
 pub enum Basis {
     /// The values that the client was shown along with the context it sends. Empty for a blind put.
     Shown(BTreeSet<WriteId>),
-    /// Whatever the client library's own read finds, before it sends a delete.
+    /// Whatever the client library's own read finds, before it sends a set or a delete.
     CurrentValues,
-    /// Whatever the coordinator of each attempt of a blind delete finds.
-    Blind,
     /// Nothing: the client sends a corrupt context or another key's context, and the write must be rejected.
     Nothing,
 }
@@ -581,7 +588,7 @@ impl History {
         self.operations.iter().filter(|operation| operation.key == key).any(|operation| {
             match &operation.action {
                 Action::Write { basis: Basis::Shown(shown), .. } => shown.contains(&write),
-                action => matches!(action, Action::Write { basis: Basis::CurrentValues | Basis::Blind, .. }),
+                action => matches!(action, Action::Write { basis: Basis::CurrentValues, .. }),
             }
         })
     }
@@ -625,10 +632,21 @@ impl History {
             return;
         }
         let replicas = self.replicas;
-        if let Some(Operation { action: Action::Write { w, sloppy, .. }, .. }) =
+        if let Some(Operation { action: Action::Write { w, sloppy, basis, .. }, .. }) =
             self.operations.get_mut(index)
         {
-            *sloppy &= acks < w.of(replicas);
+            // A sloppy set has also read only one replica.
+            *sloppy &= acks < w.of(replicas) || *basis == Basis::CurrentValues;
+        }
+    }
+
+    /// Records how many replicas the response to a successful read or strict write has named. `level` is what the
+    /// application asked for, whatever the client library then sent.
+    pub fn note_quorum(&mut self, key: &Bytes, at: Moment, level: Level, replicas: usize) {
+        let fewest = self.replica_counts.iter().map(|(_, count)| *count).min().unwrap_or(self.replicas);
+        let required = if let Level::Count(count) = level { usize::from(count) } else { level.of(fewest) };
+        if replicas < required {
+            self.short_quorum.get_or_insert(ShortQuorum { key: key.clone(), at, level, replicas });
         }
     }
 

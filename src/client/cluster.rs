@@ -13,7 +13,6 @@ pub(crate) mod latency;
 pub(crate) mod node_time;
 pub(crate) mod replies;
 pub(crate) mod response_sizes;
-pub(crate) mod retry;
 pub(crate) mod routing;
 pub(crate) mod throttle;
 pub(crate) mod view;

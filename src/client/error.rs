@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use starling_core::causality::Dot;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::Problem;
+use starling_core::wire::client::{Code, Problem};
 use thiserror::Error;
 
 use super::results::receipt::Receipt;
@@ -185,7 +185,7 @@ impl ReadError {
     }
 
     pub(super) fn of(problem: Problem) -> ReadError {
-        if super::cluster::retry::is_retryable(problem.code) {
+        if crate::retry::is_retryable(problem.code) {
             ReadError::Unavailable(problem)
         } else {
             ReadError::Refused(problem)
@@ -194,6 +194,15 @@ impl ReadError {
 }
 
 impl WriteError {
+    /// The refusal of an atomic update that would drop concurrent values.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn concurrent_values() -> WriteError {
+        let message = "the key has concurrent values, and this update would drop all but the newest; overwrite the key \
+                       with SET, or delete it with DEL (`set` and `delete` outside Redis)";
+        WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) }
+    }
+
     /// Returns the underlying error code and message.
     #[must_use]
     pub fn problem(&self) -> &Problem {

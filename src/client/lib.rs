@@ -26,12 +26,10 @@
 //! | inspecting the cluster | [`Topology`], [`MemberView`], [`Status`], [`Explanation`], [`AdminRequest`] |
 //!
 //! ```text
-//! Client ─▶ Get, Put, update ─▶ operation: attempts, retries, hedging, the overall outcome
-//!                                   │
-//!                                   ▼
-//!                                Cluster ─▶ Connection ─▶ platform ═══ QUIC ═══ node
-//!                                   ▲
-//!                 topology_refresh: members, ring, reconnects
+//! requests ─▶ atomic ─▶ write ─▶ read ─▶ operation: attempts, retries, hedging, the overall outcome
+//!                                           │
+//!                                           ▼
+//!                                        cluster ─▶ Connection ─▶ platform ═══ QUIC ═══ node
 //! ```
 
 #![warn(missing_docs)]
@@ -48,10 +46,12 @@ pub mod platform;
 mod read;
 mod requests;
 mod results;
+mod retry;
 #[cfg(feature = "system")]
 #[doc(hidden)]
 pub mod system;
 mod watch;
+mod write;
 
 pub use atomic::entry::AtomicEntry;
 pub use client::Client;

@@ -22,10 +22,11 @@ use super::cluster::Cluster;
 use super::cluster::connection::Attempt;
 use super::cluster::latency::RequestKind;
 use super::cluster::replies::{AttemptReply, Reply, ReplyReceiver};
+use super::cluster::routing;
 use super::cluster::routing::{Candidate, Candidates, Preference, Reachability};
 use super::cluster::throttle::{Permit, Throttle};
-use super::cluster::{retry, routing};
 use super::options::CommonOptions;
+use super::retry;
 
 /// Any node can coordinate a listing. The client fails over among this many, as among the replicas of a key.
 const LISTING_COORDINATORS: usize = 3;
@@ -114,8 +115,6 @@ pub(super) async fn run_admitted<O: Operation>(
 ) -> Result<Success<O::Output>, Failure> {
     let (schedule, replies) = (Schedule::new(policy, started), ReplyReceiver::new());
     let mut run = Run { cluster, schedule, replies, check_at: Moment::NEVER, is_trial: false };
-    // A success and its attempt. A provisional one stays here until it counts.
-    let mut success = None;
     while let Some(until) = run.send_due_attempts(&operation) {
         let Some(AttemptReply { attempt, reply }) =
             run.replies.next(cluster.platform.sleep_until(until)).await
@@ -130,18 +129,14 @@ pub(super) async fn run_admitted<O: Operation>(
         let failed =
             |outcome, problem, is_wrong_time| FailedAttempt { attempt, outcome, problem, is_wrong_time };
         match interpretation {
-            Interpretation::Success(value) => success = Some((value, attempt)),
+            Interpretation::Success(value) => {
+                let (node, began) = run.schedule.started[attempt as usize - 1];
+                return Ok(Success { value, node, attempt, latency: cluster.now().since(began) });
+            }
             Interpretation::Failure(outcome, problem) => run.on_failure(failed(outcome, problem, false)),
             Interpretation::WrongTime(problem) => {
                 run.on_failure(failed(AttemptOutcome::NotApplied, problem, true))
             }
-        }
-        if let Some((value, attempt)) = success.take_if(|(_, attempt)| run.success_counts(*attempt)) {
-            let (node, began) = run.schedule.started[attempt as usize - 1];
-            return Ok(Success { value, node, attempt, latency: cluster.now().since(began) });
-        }
-        if success.as_ref().is_some_and(|(_, succeeded)| *succeeded == attempt) {
-            run.schedule.on_provisional_success(attempt, cluster.now());
         }
     }
     Err(run.schedule.into_failure(&run.replies.close(), |node| cluster.view().name_of(node)))
@@ -249,14 +244,6 @@ impl Run<'_> {
             (Code::RingChanged | Code::NotReady, _) => cluster.request_refresh(),
             _ => {}
         }
-    }
-
-    fn success_counts(&mut self, attempt: u32) -> bool {
-        if !self.schedule.is_provisional(attempt) {
-            return true;
-        }
-        self.withdraw_unsent();
-        !self.schedule.has_rival(attempt)
     }
 
     /// Withdraws the attempts that are still waiting for a connection.

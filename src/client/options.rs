@@ -50,18 +50,11 @@ impl Default for Deadlines {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReadOptions {
     pub(super) r: Level,
-    pub(super) atomic: bool,
+    /// See [`Read::atomic`](starling_core::wire::client::Read::atomic).
+    pub(super) atomic: Option<bool>,
     /// Whether direct reads are disabled.
     pub(super) coordinated: bool,
     pub(super) context_only: bool,
-    pub(super) common: CommonOptions,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WriteOptions {
-    pub(super) w: Level,
-    /// Whether hints count towards `w`; `None` selects the default for the kind of write.
-    pub(super) sloppy: Option<bool>,
     pub(super) common: CommonOptions,
 }
 
@@ -86,16 +79,10 @@ impl ReadOptions {
     pub(super) fn new(deadlines: &Deadlines) -> ReadOptions {
         ReadOptions {
             r: Level::default(),
-            atomic: false,
+            atomic: None,
             coordinated: false,
             context_only: false,
             common: CommonOptions::new(deadlines),
         }
-    }
-}
-
-impl WriteOptions {
-    pub(super) fn new(deadlines: &Deadlines) -> WriteOptions {
-        WriteOptions { w: Level::default(), sloppy: None, common: CommonOptions::new(deadlines) }
     }
 }

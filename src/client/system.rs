@@ -49,8 +49,8 @@ impl System {
 
     #[cfg(test)]
     pub(crate) fn for_tests() -> System {
-        let issued =
-            crate::Authority::create("test").unwrap().issue_client("test", crate::Role::Reader).unwrap();
+        use starling_transport::{Authority, Role};
+        let issued = Authority::create("test").unwrap().issue_client("test", Role::Reader).unwrap();
         System::bind(&issued.credentials().unwrap(), Duration::from_secs(1)).unwrap()
     }
 }

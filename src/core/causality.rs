@@ -35,9 +35,9 @@ pub use operation::{
     OPERATION_LIFETIME, OPERATIONS_MAX, OperationId, OperationMark, Operations, START_ERROR_MAX,
 };
 pub use record::{
-    Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, FieldTag, Guard, IndexState,
-    Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, PINS_MAX, Pin, Put, PutKind, Record,
-    RecordHash, RecordSummary, Refusal, Revision, number_in,
+    Announcement, Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, FieldTag, Guard,
+    IndexState, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, PINS_MAX, Put, PutKind,
+    Record, RecordHash, RecordSummary, Refusal, Revision, number_in,
 };
 pub use session::{Session, is_same_session};
 pub use siblings::Sibling;

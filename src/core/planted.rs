@@ -172,7 +172,15 @@ bugs! {
     RetriesUnpinned,
     LiveMarksEvicted,
     KeyedDuplicatesUnnoticed,
-    LateFirstReplyCounts,
+    UnpinnedAcknowledged,
+    ForgottenRetriesApplied,
+    ReadsSkipWriteBack,
+    /// Not in the catalogue: found by a scenario.
+    WatchShowsMinorityWrites,
+    /// Not in the catalogue: found by a scenario.
+    ReusedKeysUnnoticed,
+    CounterContextsWrite,
+    RebuildingReplicaAcknowledges,
     EveryNodeVotesOnTime,
     ReplicaTimesIgnored,
     OneReplicaExpiresValues,

@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 use serde::Serialize;
-use starling_client::{Code, Problem, ReadError, WriteError};
+use starling_client::{Code, Problem, ReadError, Reason, WriteError};
 
 use super::message::{Response, json, set_header};
 use crate::json::ErrorJson;
@@ -51,6 +51,13 @@ impl HttpError {
 
 impl From<Problem> for HttpError {
     fn from(problem: Problem) -> HttpError {
+        if problem.is(&Reason::ReusedIdempotencyKey) {
+            return HttpError::new(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                "idempotency_key_reused",
+                problem.message,
+            );
+        }
         let status = match problem.code {
             Code::BadKey | Code::BadRequest | Code::ContextOfAnotherKey | Code::ContextDamaged => {
                 StatusCode::BAD_REQUEST

@@ -12,16 +12,15 @@ use hyper::StatusCode;
 use serde::Serialize;
 use starling_client::{
     Client, Code, Condition, Context, ContextToken, Decided, Found, Get, Level, NodeId, OperationId, Put,
-    ReadError, Reading, Receipt, WriteError,
+    Reading, Reason, Receipt, WriteError,
 };
 use starling_core::units::{self, Bare};
-use starling_core::wire::client::Write;
+use starling_core::wire::client::Mutation;
 
 use super::Gateway;
 use super::error::HttpError;
 use super::limits::{DEADLINE_MAX, Permit, REQUESTS_MAX};
 use super::message::{Request, Response, TEXT, json, response, set_header};
-use super::namespace::Namespace;
 use super::query::Query;
 use crate::json::expires_at_ms;
 use crate::text::{self, Text};
@@ -46,32 +45,6 @@ pub(super) struct KeyRequest<'a> {
     /// The operation that the request's `Idempotency-Key` names.
     operation: Option<OperationId>,
     _permit: Permit,
-}
-
-/// How a read of a single value reports concurrent values.
-#[derive(Clone, Copy)]
-pub(super) enum Siblings {
-    /// Status 300, which many HTTP clients treat as success.
-    MultipleChoices,
-    /// Status 409, an error for every client.
-    Conflict,
-}
-
-impl Siblings {
-    fn response(self, reading: &Reading, namespace: &Namespace) -> Response {
-        match self {
-            Siblings::MultipleChoices => json(StatusCode::MULTIPLE_CHOICES, &namespace.reading_json(reading)),
-            Siblings::Conflict => {
-                let message = format!(
-                    "the key has {} concurrent values: merge them and write the result with their context, \
-                     or add `latest` to read the newest",
-                    reading.values().len()
-                );
-                let found = Found { values: reading.values().to_vec(), version: reading.version() };
-                not_done(HttpError::new(StatusCode::CONFLICT, "concurrent_values", message), &found)
-            }
-        }
-    }
 }
 
 /// The values that a write replaces.
@@ -157,11 +130,11 @@ impl KeyRequest<'_> {
 
     async fn reading(&self, get: Get) -> Result<Reading, HttpError> {
         let get = get.r(self.level("r")?);
-        Ok(if self.query.flag("atomic")? { get.atomic() } else { get }.await?)
+        Ok(get.atomic_if_set(self.query.boolean("atomic")?).await?)
     }
 
     /// Returns the value as the body, unless `json` is set.
-    pub(super) async fn get(self, siblings: Siblings) -> Result<Response, HttpError> {
+    pub(super) async fn get(self) -> Result<Response, HttpError> {
         let (is_json, takes_latest) = (self.query.flag("json")?, self.query.flag("latest")?);
         if is_json && takes_latest {
             return Err(HttpError::bad_request(
@@ -169,15 +142,24 @@ impl KeyRequest<'_> {
             ));
         }
         let reading = self.reading(self.read()).await?;
+        let conflict = |code, message: String| {
+            let found = Found { values: reading.values().to_vec(), version: reading.version() };
+            not_done(HttpError::new(StatusCode::CONFLICT, code, message), &found)
+        };
         let response = match reading.values() {
             [] => not_found().into_response(),
             _ if is_json => json(StatusCode::OK, &self.gateway.namespace.reading_json(&reading)),
             _ if reading.is_map() => {
-                let message = "the key is a map: read it at /v1/map?key=KEY";
-                let found = Found { values: reading.values().to_vec(), version: reading.version() };
-                not_done(HttpError::new(StatusCode::CONFLICT, "conflict", message), &found)
+                conflict("conflict", "the key is a map: read it at /v1/map?key=KEY".to_owned())
             }
-            [_, _, ..] if !takes_latest => siblings.response(&reading, &self.gateway.namespace),
+            [_, _, ..] if !takes_latest => {
+                let message = format!(
+                    "the key has {} concurrent values: merge them and write the result with their context, \
+                     or add `latest` to read the newest",
+                    reading.values().len()
+                );
+                conflict("concurrent_values", message)
+            }
             [.., value] if str::from_utf8(value).is_ok() => response(StatusCode::OK, TEXT, value.clone()),
             [.., value] => response(StatusCode::OK, "application/octet-stream", value.clone()),
         };
@@ -206,11 +188,8 @@ impl KeyRequest<'_> {
         value: Option<Bytes>,
     ) -> Result<Response, HttpError> {
         let (ttl, w) = (self.query.parsed("ttl", text::parse_ttl)?, self.level("w")?);
-        let is_sloppy = self.query.flag("sloppy")?;
-        let is_majority = w == Level::Majority && !is_sloppy;
-        let basis = self.basis(request)?;
-        let replaces_current = matches!(basis, Basis::Current);
-        let seen = match basis {
+        let is_majority = w == Level::Majority && !self.query.flag("sloppy")?;
+        let put = match self.basis(request)? {
             Basis::Condition(_) | Basis::Present if !is_majority => {
                 return Err(HttpError::bad_request(
                     "conditional writes always use a majority: omit `w` and `sloppy`",
@@ -223,34 +202,18 @@ impl KeyRequest<'_> {
             }
             Basis::Condition(condition) => return self.write_if(Some(condition), value, ttl).await,
             Basis::Present => return self.write_if(None, value, ttl).await,
-            Basis::Context(token) => Context::from_token(&self.key, token),
-            Basis::Current if is_majority && value.is_none() => {
-                return self.commit(self.client.delete(&self.key)).await;
+            Basis::Context(None) if value.is_none() => return Err(not_found()),
+            Basis::Context(token) => self.client.write(self.key.clone(), Mutation::plain(value, token)),
+            Basis::Current => {
+                self.client.write(self.key.clone(), Mutation::plain(value, None)).replacing_current()
             }
-            // The read must not need more replicas than the write.
-            Basis::Current => match self.read().r(if is_sloppy { Level::One } else { w }).await {
-                Err(ReadError::Unavailable(problem)) if self.operation.is_some() => {
-                    return Err(ReadError::Unavailable(problem.needing_majority(Write::KEYED)).into());
-                }
-                reading => reading?.into_context(),
-            },
         };
-        let put = match value {
-            Some(value) => self.client.put_with(&seen, value),
-            None if seen.has_seen_nothing() => return Err(not_found()),
-            None => self.client.delete_with(&seen),
-        };
-        let put = if replaces_current { put.replacing_current() } else { put };
         self.commit(if let Some(ttl) = ttl { put.ttl(ttl) } else { put }).await
     }
 
     async fn commit(&self, put: Put) -> Result<Response, HttpError> {
         let put = put.w(self.level("w")?).deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
-        let put = match self.query.boolean("sloppy")? {
-            Some(true) => put.sloppy(),
-            Some(false) => put.strict(),
-            None => put,
-        };
+        let put = if self.query.flag("sloppy")? { put.sloppy() } else { put };
         let put = if let Some(operation) = self.operation { put.idempotency_key(operation) } else { put };
         Ok(match put.decide().await? {
             Decided::Done(receipt) => self.committed(&receipt),
@@ -297,7 +260,7 @@ impl KeyRequest<'_> {
             };
             let put = if let Some(ttl) = ttl { put.ttl(ttl) } else { put };
             let put = put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
-            let put = if let Some(operation) = self.operation { put.repeating(operation) } else { put };
+            let put = if let Some(operation) = self.operation { put.idempotency_key(operation) } else { put };
             found = match put.await.map_err(conflict_if_bad)? {
                 Decided::Done(receipt) => return Ok(self.committed(&receipt)),
                 Decided::NotDone(found) => found,
@@ -380,7 +343,9 @@ fn not_found() -> HttpError {
 /// be objecting to the key's state: for example, it is a counter or has concurrent values.
 fn conflict_if_bad(error: WriteError) -> HttpError {
     match error {
-        WriteError::NotApplied { problem } if problem.code == Code::BadRequest => {
+        WriteError::NotApplied { problem }
+            if problem.code == Code::BadRequest && !problem.is(&Reason::ReusedIdempotencyKey) =>
+        {
             HttpError::new(StatusCode::CONFLICT, "conflict", problem.message)
         }
         error => error.into(),

@@ -10,7 +10,7 @@ use starling_transport::Role;
 
 use super::access::{Caller, Carrier, Peer, check_origin, refuse_web_pages};
 use super::error::HttpError;
-use super::keys::{KeyRequest, Siblings};
+use super::keys::KeyRequest;
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
 use super::{Gateway, batch, faults, idempotency, monitoring, watch};
@@ -235,14 +235,21 @@ pub(super) async fn dispatch(
         return Err(Problem::new(Code::BadKey, "the key or prefix must not be empty").into());
     }
     let operation = if route.method == "GET" { None } else { idempotency::operation_of(request)? };
+    if operation.is_some()
+        && matches!(route.action, Action::DeletePrefix | Action::RenewLease | Action::ReleaseLease)
+    {
+        return Err(HttpError::bad_request(format!(
+            "{} {} cannot recognise a repetition: omit the Idempotency-Key",
+            route.method, route.path
+        )));
+    }
     if let Some(fault) = fault {
         faults::choose(gateway, &request.head.method, fault).await?;
     }
     let keys = KeyRequest::admit(gateway, key.unwrap_or_default(), query, operation);
     match route.action {
-        Action::GetValue => keys.await?.get(Siblings::Conflict).await,
+        Action::GetValue | Action::Get => keys.await?.get().await,
         Action::GetEntry => keys.await?.get_entry().await,
-        Action::Get => keys.await?.get(Siblings::MultipleChoices).await,
         Action::Put => keys.await?.put(request, gateway.config().value_bytes_max).await,
         Action::Delete => keys.await?.write(request, None).await,
         Action::Increment => keys.await?.increment(request).await,

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use starling_core::causality::{Dot, Record, RecordHash};
+use starling_core::causality::{Record, RecordHash};
 use starling_core::id::{Actor, GcEpoch, Lsn, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
@@ -15,6 +15,7 @@ use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::digest_read::FetchUnlessEqual;
 use starling_core::wire::insert::InsertReply;
 use starling_core::wire::keys::KeyPage;
+use starling_core::wire::peer::Purpose;
 use starling_core::wire::ring::OfferAnswer;
 
 use crate::output::Output;
@@ -28,17 +29,7 @@ pub enum DiskPurpose {
     /// A local read for an operation that this node coordinates, with the key's slot.
     OwnRead(RequestId, Slot),
     /// A coordinator sent a record to merge.
-    Replicate {
-        from: NodeId,
-        request: RequestId,
-        /// The actor named in the request. The acknowledgement includes this actor's entry in the merged
-        /// record's context.
-        actor: Actor,
-        /// The slot of the key.
-        slot: Slot,
-        /// The dot of that actor's partial sum, if the record is a counter that the actor has incremented.
-        partial_sum: Option<Dot>,
-    },
+    Replicate(PendingReplicate),
     /// A coordinator asked for a record.
     Fetch {
         from: NodeId,
@@ -111,6 +102,18 @@ pub enum DiskPurpose {
     ReadHint,
     /// Removes a hint that all replicas have acknowledged.
     RemoveHint(Bytes),
+}
+
+/// A coordinator's record that the disk is merging.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingReplicate {
+    pub from: NodeId,
+    pub request: RequestId,
+    /// The acknowledgement has the context's entry for this actor.
+    pub actor: Actor,
+    pub slot: Slot,
+    pub purpose: Purpose,
+    pub record: Record,
 }
 
 /// A replica's reply to a read: the record, and the slot's GC epochs at the time of the read. A GC epoch

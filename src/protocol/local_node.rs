@@ -9,7 +9,7 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::{RingView, SlotView};
 use starling_core::time::{Now, WallTime};
 use starling_core::wire::boot::LogProgress;
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::peer::{PeerMessage, Purpose};
 
 use crate::disk_tracker::{DiskPurpose, DiskTracker, Reply};
 use crate::membership::NodeTime;
@@ -65,6 +65,14 @@ impl<'a> LocalSlots<'a> {
     pub fn is_readable(&self, key: &[u8]) -> bool {
         planted!(UnreadableAnswers => return true);
         self.status_of(key) == SlotStatus::Readable
+    }
+
+    /// Whether the node may have removed records of the slot on purpose: after handing the slot over, or in GC.
+    #[must_use]
+    pub fn may_have_dropped_records(&self, slot: Slot, own: NodeId) -> bool {
+        !self.view.slot(slot).is_replica(own)
+            || self.gained.contains(slot)
+            || self.read_epoch(slot) > GcEpoch::default()
     }
 
     /// The GC epoch to attach to records read locally: the latest round that this node has durably agreed to.
@@ -199,8 +207,13 @@ impl LocalNode<'_> {
 
     /// Merges a record into the local replica.
     pub fn merge(&mut self, purpose: DiskPurpose, key: &Bytes, record: RecordAtEpoch) {
+        self.merge_for(Purpose::Copy, purpose, key, record);
+    }
+
+    /// Like [`merge`](LocalNode::merge), for a record that a full disk may have to accept.
+    pub fn merge_for(&mut self, why: Purpose, purpose: DiskPurpose, key: &Bytes, record: RecordAtEpoch) {
         let RecordAtEpoch { record, epoch } = record;
-        let age = self.slots.age(key, epoch);
-        self.update(purpose, key, Change::Merge { record, own: self.actor, age });
+        let (age, is_write_back) = (self.slots.age(key, epoch), why == Purpose::WriteBack);
+        self.update(purpose, key, Change::Merge { record, own: self.actor, age, is_write_back });
     }
 }

@@ -74,7 +74,7 @@ use crate::input::Input;
 use crate::local_node::PeerReports;
 use crate::membership::NodeTime;
 use crate::membership::{Membership, ReportedTime};
-use crate::output::{Notice, Output};
+use crate::output::{Notice, Output, Suspension};
 use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::replication::coordinator::Coordinator;
@@ -210,8 +210,8 @@ impl Node {
         for (node, slot) in self.reports.missed_writes.drain(..) {
             self.antientropy.missed(node, slot);
         }
-        if self.writes.dots.is_suspended() {
-            self.replace_actor(out);
+        if let Some(why) = self.writes.dots.suspension() {
+            self.replace_actor(why, out);
         }
         if self.run_state == RunState::Stopping && self.coordinator.is_empty() && self.disk_tracker.is_empty()
         {
@@ -398,9 +398,9 @@ impl Node {
     /// Replaces the actor (the writer id in this node's dots) and its hybrid clock. This is necessary when
     /// the node has lost some of the actor's writes, or when the clock is too far ahead. No dots are issued
     /// until the new actor is durable.
-    fn replace_actor(&mut self, out: &mut Vec<Output>) {
+    fn replace_actor(&mut self, why: Suspension, out: &mut Vec<Output>) {
         self.counts.actor_changes += 1;
-        out.push(Output::Notice(Notice::Amnesia));
+        out.push(Output::Notice(Notice::NewActor(why)));
         let actor = Actor(self.rng.bits());
         self.writes.dots.replace(actor);
         let start = Start { incarnation: self.incarnation, actor };

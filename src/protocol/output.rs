@@ -68,9 +68,8 @@ pub enum Notice {
         /// Its new health.
         health: starling_core::wire::client::Health,
     },
-    /// The node is switching to a new actor, because it has lost writes that it made under the old actor, or
-    /// because its clock has jumped back.
-    Amnesia,
+    /// The node is switching to a new actor.
+    NewActor(Suspension),
     /// The disk found corruption. The node serves no reads for the affected slots until they have been
     /// rebuilt.
     CorruptionFound {
@@ -130,4 +129,15 @@ pub enum Notice {
     /// The node has drained its operations after [`Input::Stop`](crate::input::Input::Stop), and
     /// the disk may be closed.
     Stopped,
+}
+
+/// Why a node can no longer write under its actor, from the least to the most serious.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Suspension {
+    /// The node has removed records on purpose: in a ring change, in GC, or because they were corrupt.
+    Routine,
+    /// The clock has jumped back.
+    ClockJump,
+    /// Another replica has a write of this actor that the node should have, and does not.
+    LostWrite,
 }

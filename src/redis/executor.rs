@@ -29,6 +29,7 @@ impl Step {
             Step::Command(action, arguments) => action.apply(&mut draft, arguments)?,
             Step::Script(invocation) => invocation.run(&mut draft)?,
         };
+        draft.check_siblings()?;
         if draft.value().is_some_and(|value| value.len() > value_bytes_max) && draft.value() != entry.value()
         {
             return Err(Error::VALUE_TOO_LARGE);

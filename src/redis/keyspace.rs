@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use starling_client::AtomicEntry;
+use starling_client::{AtomicEntry, WriteError};
 
 use crate::commands::arguments::{ScanOptions, cursor, flush_mode};
 use crate::commands::{Action, KeyspaceCommand};
@@ -186,15 +186,14 @@ async fn rename(session: &Session, from: &Bytes, to: &Bytes) -> Result<Reply> {
     if from == to {
         return Ok(Reply::OK);
     }
+    if original.has_siblings() {
+        return Err(WriteError::concurrent_values().into());
+    }
     let expires = original.expires();
-    let copy = target.update(move |entry| {
-        entry.set(value.clone());
-        entry.set_expires(expires);
-    });
-    copy.await?;
+    target.update(move |entry| entry.overwrite(value.clone(), expires)).await?;
     let delete = source.update(move |entry| {
         // A value that was written in the meantime has not been copied, so it must stay.
-        if entry.value() == original.value() {
+        if entry.value() == original.value() && !entry.has_siblings() {
             entry.delete();
         }
     });

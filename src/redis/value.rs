@@ -18,8 +18,8 @@
 //! byte ensures that an envelope never ends like a lease.
 
 use bytes::Bytes;
-use starling_client::AtomicEntry;
 use starling_client::held_lease::{before_nonce, holder};
+use starling_client::{AtomicEntry, WriteError};
 
 use crate::error::{Error, Result};
 use crate::limits::VALUE_BYTES_MAX;
@@ -114,6 +114,9 @@ pub(crate) fn write_collection(
     length: usize,
     fill: impl FnOnce(&mut Vec<u8>),
 ) -> Result<()> {
+    if entry.has_siblings() {
+        return Err(WriteError::concurrent_values().into());
+    }
     if length == 0 {
         entry.delete();
     } else {

@@ -40,8 +40,6 @@ pub(super) struct Clients {
     values: BTreeMap<WriteId, String>,
     writes: u64,
     pending: BTreeMap<usize, PendingRequest>,
-    /// A `set` step is a get followed by a put. These are the puts that are waiting for their get to finish.
-    deferred: BTreeMap<usize, ClientRequest>,
     /// Pending expiries. The history records each as a delete with an unknown outcome.
     expirations: Vec<(Duration, Bytes, WriteId)>,
     pub(super) history: History,
@@ -115,7 +113,6 @@ impl Clients {
             values,
             writes: 0,
             pending,
-            deferred: BTreeMap::new(),
             expirations: Vec::new(),
             history,
         })
@@ -154,19 +151,6 @@ impl Clients {
         client_request: &ClientRequest,
         now: Duration,
     ) -> TargetRequest {
-        if let ClientOperation::Put { key, w, sloppy, .. } = &client_request.operation
-            && client_request.reads_first
-        {
-            // Only named clients keep contexts, so a `set` needs a named client to carry the context from its
-            // get to its put.
-            let client = client_request.client.clone().or_else(|| Some(format!("client of step {number}")));
-            let put = ClientRequest { client, reads_first: false, ..client_request.clone() };
-            let r = if *sloppy { Level::One } else { *w };
-            let operation = ClientOperation::Get { key: key.clone(), r, atomic: false, from: Vec::new() };
-            let get = ClientRequest { operation, ..put.clone() };
-            self.deferred.insert(number, put);
-            return self.begin_request(number, &get, now);
-        }
         let next = self.clients.len() as u32 + 1;
         let client = match &client_request.client {
             Some(name) => {
@@ -184,7 +168,7 @@ impl Clients {
             ClientOperation::Put { key: key_name, w, sloppy, context, condition, .. }
             | ClientOperation::Delete { key: key_name, w, sloppy, context, condition } => {
                 let held = || self.held(client_request.client.as_deref(), context, key_name);
-                sent = if condition.is_none() { held() } else { None };
+                sent = if condition.is_none() && !client_request.reads_first { held() } else { None };
                 let (value, size, ttl) = match &client_request.operation {
                     ClientOperation::Put { value, size, ttl, .. } => (Some(value), *size, *ttl),
                     _ => (None, 0, None),
@@ -194,11 +178,9 @@ impl Clients {
                 if let Some(value) = value {
                     self.values.insert(id, value.clone());
                 }
-                let is_blind = *context == ContextSource::Blind && value.is_none() && condition.is_none();
                 let basis = match &sent {
-                    None if is_blind => Basis::Blind,
                     Some(held) => Basis::Shown(held.shown.clone()),
-                    None if value.is_none() => Basis::CurrentValues,
+                    None if value.is_none() || client_request.reads_first => Basis::CurrentValues,
                     None => Basis::Shown(BTreeSet::new()),
                 };
                 let action = Action::Write { id, deletes: value.is_none(), basis, w: *w, sloppy: *sloppy };
@@ -216,17 +198,15 @@ impl Clients {
                         self.history.inserts.extend(index);
                         TargetOperation::Insert { key, value, w: *w }
                     }
-                    _ if is_blind => TargetOperation::BlindDelete { key, w: *w, sloppy: *sloppy },
                     (_, value) => {
                         let mutation = match condition {
                             Some(condition) => Mutation::conditional(value, condition.clone()),
                             None => Mutation::plain(value, sent.as_ref().map(|held| held.token.clone())),
                         };
-                        TargetOperation::Write {
-                            key,
-                            mutation: mutation.with_ttl(ttl),
-                            w: *w,
-                            sloppy: *sloppy,
+                        let (mutation, w, sloppy) = (mutation.with_ttl(ttl), *w, *sloppy);
+                        match client_request.reads_first {
+                            true => TargetOperation::Set { key, mutation, w, sloppy },
+                            false => TargetOperation::Write { key, mutation, w, sloppy },
                         }
                     }
                 }
@@ -242,12 +222,13 @@ impl Clients {
             ClientOperation::Atomic { updates, .. } => {
                 TargetOperation::AtomicUpdates { key, updates: updates.clone() }
             }
-            ClientOperation::Increment { number, w, .. } => {
+            ClientOperation::Increment { number, w, sloppy, .. } => {
                 let mutation = Mutation::Increment { by: *number };
-                TargetOperation::Write { key, mutation, w: *w, sloppy: *w != Level::All }
+                TargetOperation::Write { key, mutation, w: *w, sloppy: *sloppy }
             }
             ClientOperation::Get { r, atomic, from, .. } => {
-                index = Some(self.begin(client, &key, Action::Read { r: *r, atomic: *atomic }, now));
+                let action = Action::Read { r: *r, atomic: atomic.unwrap_or(self.history.is_majority(*r)) };
+                index = Some(self.begin(client, &key, action, now));
                 match from.is_empty() {
                     true => TargetOperation::Read { key, r: *r, atomic: *atomic },
                     false => TargetOperation::DirectRead { key, atomic: *atomic, from: from.clone() },
@@ -268,12 +249,6 @@ impl Clients {
         let repeat = client_request.repeat.clone();
         self.pending.insert(number, PendingRequest { index, client_request, sent });
         TargetRequest { via, deadline, repeat, operation: request }
-    }
-
-    /// If the request that was just answered was the get of a `set`, removes and returns the put to send
-    /// next.
-    pub(super) fn take_deferred(&mut self, number: usize) -> Option<ClientRequest> {
-        self.deferred.remove(&number)
     }
 
     /// Completes an operation, updating the client's contexts and the history.
@@ -422,7 +397,7 @@ impl Clients {
 
     /// Starts a final read from all replicas.
     pub(super) fn begin_final_read(&mut self, key: &Bytes, now: Duration) -> usize {
-        self.begin(0, key, Action::Read { r: Level::All, atomic: false }, now)
+        self.begin(0, key, Action::Read { r: Level::All, atomic: true }, now)
     }
 
     /// Sets the time by which the operation had to succeed.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use starling_client::{AskError, AtomicKey, Client, Put, ReadError, WriteError};
 use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
-use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome, Problem, Written};
+use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Mutation, Outcome, Problem, Written};
 
 use super::explain::read_replicas;
 use super::script::{AtomicChange, AtomicUpdates, Repeat};
@@ -21,16 +21,17 @@ impl Requests {
     pub async fn run(&self, client: &Client, request: TargetRequest) -> Answer {
         let deadline = request.deadline;
         let send = async |write: Put, w, sloppy| {
-            let write = if sloppy { write.sloppy() } else { write.strict() };
+            let write = if sloppy { write.sloppy() } else { write };
             self.write(client, write.w(w).deadline(deadline), request.repeat).await
         };
+        let write =
+            |key, mutation: Mutation| mutation.ttl().into_iter().fold(client.write(key, mutation), Put::ttl);
         match request.operation {
             TargetOperation::Write { key, mutation, w, sloppy } => {
-                let (ttl, write) = (mutation.ttl(), client.write(key, mutation));
-                send(if let Some(ttl) = ttl { write.ttl(ttl) } else { write }, w, sloppy).await
+                send(write(key, mutation), w, sloppy).await
             }
-            TargetOperation::BlindDelete { key, w, sloppy } => {
-                send(client.delete(key).blind(), w, sloppy).await
+            TargetOperation::Set { key, mutation, w, sloppy } => {
+                send(write(key, mutation).replacing_current(), w, sloppy).await
             }
             TargetOperation::AtomicUpdates { key, updates } => {
                 self.update(client, &client.atomic(key).deadline(deadline), updates).await
@@ -40,12 +41,11 @@ impl Requests {
             }
             TargetOperation::Read { key, r, atomic } => {
                 let get = client.get(&key).coordinated().r(r).deadline(deadline);
-                let get = if atomic { get.atomic() } else { get };
-                get.await.map_or_else(unread, |reading| Answer::Read(reading.into()))
+                get.atomic_if_set(atomic).await.map_or_else(unread, |reading| Answer::Read(reading.into()))
             }
             TargetOperation::DirectRead { key, atomic, from } => {
                 let why = "these nodes are not a majority of replicas with the same record";
-                let agreed = client.get_from(&key, atomic, &from, deadline).await;
+                let agreed = client.get_from(&key, atomic != Some(false), &from, deadline).await;
                 agreed.map_or_else(|| Answer::Refused(Problem::new(Code::Unavailable, why)), Answer::Read)
             }
             TargetOperation::Explain { key } => {

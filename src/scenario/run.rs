@@ -228,19 +228,7 @@ impl ScenarioRun<'_> {
             return false;
         }
         let Some((number, reply)) = self.target.next_reply(until) else { return false };
-        let mut result = self.clients.answered(number, &reply, self.target);
-        match self.clients.take_deferred(number) {
-            Some(_) if result.unavailable => {
-                (result.outcome, result.unavailable) =
-                    (Some(starling_core::wire::client::Outcome::NotApplied), false);
-            }
-            Some(put) => {
-                let request = self.clients.begin_request(number, &put, self.target.now());
-                self.target.send(number, request);
-                return true;
-            }
-            None => {}
-        }
+        let result = self.clients.answered(number, &reply, self.target);
         self.open = self.open.saturating_sub(1);
         self.check_expectations(number, &result, &reply);
         true
@@ -341,7 +329,7 @@ impl ScenarioRun<'_> {
         loop {
             let now = self.target.now();
             let index = self.clients.begin_final_read(key, now);
-            let read = TargetOperation::Read { key: key.clone(), r: Level::All, atomic: false };
+            let read = TargetOperation::Read { key: key.clone(), r: Level::All, atomic: None };
             let Some(read) = self.request_and_wait(read) else { return };
             self.clients.end_final_read(index, &read);
             let Some(explained) = self.request_and_wait(TargetOperation::Explain { key: key.clone() }) else {

@@ -186,14 +186,14 @@ pub enum ClientOperation {
         key: String,
         /// The amount to add.
         number: i64,
-        /// Hints count towards `w`, unless it is `all`.
         w: Level,
+        sloppy: bool,
     },
     Get {
         key: String,
         r: Level,
         /// Whether the values must be on a majority before they are returned.
-        atomic: bool,
+        atomic: Option<bool>,
         /// The nodes for a direct read; empty to go through a coordinator.
         from: Vec<String>,
     },

@@ -49,8 +49,8 @@ pub enum TargetOperation {
         /// Whether hints count towards `w`.
         sloppy: bool,
     },
-    /// A delete for which the coordinator of each attempt reads the key.
-    BlindDelete { key: Bytes, w: Level, sloppy: bool },
+    /// A put that replaces whatever the key holds.
+    Set { key: Bytes, mutation: Mutation, w: Level, sloppy: bool },
     /// The response is that of the last update, or of the first that fails.
     AtomicUpdates { key: Bytes, updates: AtomicUpdates },
     /// A bulk insert of one key.
@@ -59,12 +59,12 @@ pub enum TargetOperation {
         key: Bytes,
         r: Level,
         /// Whether the values must be on a majority before they are returned.
-        atomic: bool,
+        atomic: Option<bool>,
     },
     /// One attempt of a majority read without a coordinator.
     DirectRead {
         key: Bytes,
-        atomic: bool,
+        atomic: Option<bool>,
         /// The nodes to ask. The first returns the values, the others only a hash.
         from: Vec<String>,
     },
@@ -86,7 +86,7 @@ impl TargetOperation {
     pub fn key(&self) -> &[u8] {
         match self {
             TargetOperation::Write { key, .. }
-            | TargetOperation::BlindDelete { key, .. }
+            | TargetOperation::Set { key, .. }
             | TargetOperation::AtomicUpdates { key, .. }
             | TargetOperation::Insert { key, .. }
             | TargetOperation::Read { key, .. }

@@ -282,7 +282,8 @@ impl Disk {
         if let Ok(through) = store.through() {
             let gone = Replacement::new(slot, key.clone(), None);
             // A store in memory does not fail.
-            let _ = store.replace(&[gone], through);
+            // The loss is not in the log, so a crash must not undo half of it, and leave the record without its index entry.
+            let _ = store.replace(&[gone], through).and_then(|()| store.checkpoint());
             self.is_rotten = true;
         }
     }

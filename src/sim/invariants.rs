@@ -18,6 +18,7 @@ pub mod pinned_retries;
 pub(crate) mod preconditions;
 pub mod read_replies;
 pub mod repair_only_adds;
+pub(crate) mod replica_replies;
 pub mod requests_end;
 pub mod ring_history;
 pub mod views_agree;

@@ -236,6 +236,9 @@ impl Observer {
                 let base = put.base.as_ref().map(RecordSummary::of);
                 (key, DiskOperation::Put { write: Box::new(put.into()), base, operation: put.operation })
             }
+            DiskRequest::Update { key, change: Change::Announce(_), .. } => {
+                (key, DiskOperation::Merge(RecordSummary::default()))
+            }
             DiskRequest::Update { key, change: Change::Compact(_), .. } => (key, DiskOperation::Compact),
             // On a replica, a removal is tombstone GC. On any other node, it removes a hint.
             DiskRequest::Remove { slot, key, .. }
@@ -528,7 +531,10 @@ impl Observer {
     ) {
         let Some(replica) = self.hosts[host].replicas.get_mut(&key) else { return };
         let is_after_removal = replica.may_be_gone && !replica.is_current;
-        let before = if is_after_removal { Rc::default() } else { replica.applied.clone() };
+        if is_after_removal {
+            replica.applied = Rc::default();
+        }
+        let before = replica.applied.clone();
         let since = replica.since;
         let was_current = std::mem::replace(&mut replica.is_current, true);
         let after = if before.is_of(observation.record) {

@@ -224,7 +224,7 @@ impl BugInjector {
                 write.attempt = 1;
                 write.operation.nonce = self.rng.bits();
             }
-            Request::Read(read) if self.is(Planted::AtomicInNameOnly) => read.atomic = false,
+            Request::Read(read) if self.is(Planted::AtomicInNameOnly) => read.atomic = Some(false),
             _ => {}
         }
         request
@@ -298,8 +298,8 @@ impl BugInjector {
         };
         let message = if is_silent { without_progress(message) } else { message };
         match message {
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record, .. }
-                if self.is(Planted::BareWrite) =>
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose }
+                if self.is(Planted::BareWrite) && record.pins() == 0 =>
             {
                 let newest = record.siblings().iter().filter_map(|sibling| self.puts.get(&sibling.dot));
                 let bare = newest.last().map(|put| Record::apply(&Change::Put(put.clone()), None));
@@ -307,16 +307,16 @@ impl BugInjector {
                     Some(Applied::Changed { record, .. }) => record,
                     _ => record,
                 };
-                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None })
+                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose })
             }
-            PeerMessage::Replicate { request, digest, actor, key, record, .. }
+            PeerMessage::Replicate { request, digest, actor, key, record, purpose, .. }
                 if self.has(ExtraFault::AgelessHints)
                     && !sender
                         .ring_view()
                         .is_some_and(|view| view.slot(Slot::of_key(&key)).is_replica(sender.id())) =>
             {
                 let epoch = GcEpoch(u64::MAX);
-                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None })
+                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose })
             }
             PeerMessage::Forward { request, deadline_ms, ask: Request::Write(mut write) }
                 if self.is(Planted::PutCoordinatedTwice) =>

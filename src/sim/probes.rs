@@ -31,7 +31,7 @@ macro_rules! probes {
 probes! {
     "record refused after GC": Refused { reason: PeerRefusal::Collected, .. },
     "corrupt record refused": Refused { reason: PeerRefusal::Lost, .. },
-    "idempotency key contested": Refused { reason: PeerRefusal::Contested, .. },
+    "record refused without its pins": Refused { reason: PeerRefusal::Unpinned(_), .. },
     "GC compacts a record": Gc(GcMessage::Commit { compacted, .. }) if !compacted.is_empty(),
     "GC waits for hints": Gc(GcMessage::Declined { why: Obstacle::Hints(_), .. }),
     "GC finds a higher epoch": Gc(GcMessage::Declined { why: Obstacle::Raised(_), .. }),

@@ -311,12 +311,8 @@ fn show_antientropy_message(antientropy: &AntiEntropyMessage) -> String {
 fn show_write(write: &client::Write) -> String {
     let word = |text: &Bytes| format!(" {}", show_key(text));
     let (verb, arguments) = match &write.mutation {
-        Mutation::Put { value, .. }
-        | Mutation::PutIf { value, .. }
-        | Mutation::Once { value: Some(value), .. } => ("put", word(value)),
-        Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } => {
-            ("delete", String::new())
-        }
+        Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => ("put", word(value)),
+        Mutation::Delete { .. } | Mutation::DeleteIf { .. } => ("delete", String::new()),
         Mutation::Increment { by } => ("increment", format!(" {by}")),
         Mutation::Map(edit) => ("map edit", edit.name().into_iter().chain(&edit.value).map(word).collect()),
         Mutation::Replace(replace) => {
@@ -337,7 +333,7 @@ pub(super) fn show_request(request: &Request) -> String {
     match request {
         Request::Write(write) => show_write(write),
         Request::Read(read) => {
-            let atomic = if read.atomic { ", atomic" } else { "" };
+            let atomic = read.atomic.map_or("", |atomic| if atomic { ", atomic" } else { ", atomic=false" });
             let what = if read.context_only { "the context of " } else { "" };
             format!("get {what}{} r={}{atomic}", show_key(&read.key), show_level(read.r))
         }

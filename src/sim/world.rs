@@ -343,12 +343,9 @@ impl World {
             Fault::Pause { host, span } => {
                 cluster.hosts.of_machine(host).into_iter().for_each(|host| cluster.pause(host, span))
             }
-            Fault::VmPause { span, is_corrected } => clock_faults::pause_virtual_machine(
-                cluster,
-                &mut self.clients.workload.history(),
-                span,
-                is_corrected,
-            ),
+            Fault::VmPause { span, is_corrected } => {
+                clock_faults::pause_virtual_machine(cluster, span, is_corrected)
+            }
             Fault::Cut { shape, links, span } => nemesis::partition(cluster, &shape, links, span),
             Fault::Clog { link, delay, span } => nemesis::clog(cluster, link, delay, span),
             Fault::Jump { host, by_ms } => clock_faults::jump(cluster, host, by_ms),
@@ -563,7 +560,12 @@ impl World {
         let Cluster { hosts, checkers, queue, replicas, .. } = &mut self.cluster;
         let host = &mut hosts[index];
         let Some(process) = &mut host.process else { return };
-        let admission = checkers.input(index, &process.node, queue.now(), &input);
+        let admission = checkers.input(
+            index,
+            (&process.node, &host.disk),
+            (queue.now(), host.clock.now(queue.now())),
+            &input,
+        );
         if let Some(ring) = checkers.rings.newest().filter(|ring| ring.stated_replicas().is_some()) {
             let count = ring.replicas(*replicas).get().min(ring.members().as_slice().len());
             self.clients.workload.history().set_replica_count(queue.now(), count);

@@ -267,8 +267,12 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
     assert!((5..10).contains(&refused.unwrap()), "{refused:?}");
     assert!(disk.is_saturated());
     let merged = (200..300).take_while(|number| {
-        let change =
-            Change::Merge { record: record(1, &value(1)), own: Actor(99), age: RecordAge::default() };
+        let change = Change::Merge {
+            is_write_back: false,
+            record: record(1, &value(1)),
+            own: Actor(99),
+            age: RecordAge::default(),
+        };
         update(&mut disk, key(*number), change).1 != Applied::Refused(Refusal::Overloaded)
     });
     assert!((1..4).contains(&merged.count()), "writes from other replicas are accepted a little longer");

@@ -15,7 +15,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("if-absent", "write only if the key has no value"),
     ("if-value=OLD", "write only if the key has this value"),
     ("if-version=N", "write only if the key has this version"),
-    ("atomic", "be linearizable, at the cost of another round trip"),
+    ("atomic", "be linearizable, as a majority get is without atomic=false"),
     ("latest", "show only the sibling with the newest timestamp"),
     ("show-context", "print the context even if there are no siblings"),
     ("from=KEY", "start at this key"),

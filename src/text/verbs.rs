@@ -70,8 +70,8 @@ pub const VERBS: &[Verb] = &[
         name: "increment",
         meaning: "add NUMBER, by default 1, to a counter",
         arguments: 1,
-        shared: &["w", "atomic"],
-        prompt_only: &["sloppy", "strict", "ttl"],
+        shared: &["w", "atomic", "sloppy", "strict"],
+        prompt_only: &["ttl"],
         scenario_only: &["times", "once"],
         usage: "increment KEY [NUMBER] [w=one|majority|all|NUMBER] [sloppy|strict] [atomic] [ttl=10m] \
                 [via=NAME] [deadline=2s]",

@@ -60,6 +60,7 @@ fn main() {
     let answer = |answer| AnswerFrame { id: 1 << 20, answer };
 
     let write = Write {
+        is_keyed: false,
         key: key.clone(),
         mutation: Mutation::plain(Some(value.clone()), context.clone()),
         operation: OperationId { started: WallTime(1 << 40), nonce: RANDOM },

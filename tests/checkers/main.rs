@@ -258,9 +258,7 @@ fn is_small(history: &History, end: usize) -> bool {
     let mut read = kept.iter().filter(|operation| operation.as_answered().is_some());
     writes.clone().count() <= 8
         && kept.len() - writes.clone().count() <= 10
-        && !writes
-            .clone()
-            .any(|write| matches!(write.basis, Basis::CurrentValues | Basis::Blind | Basis::Nothing))
+        && !writes.clone().any(|write| matches!(write.basis, Basis::CurrentValues | Basis::Nothing))
         && read.all(|operation| operation.ended < later)
 }
 
@@ -273,7 +271,7 @@ fn is_chain(history: &History) -> bool {
             let follows = match (write.basis, newest.replace(write.id)) {
                 (Basis::Shown(shown), Some(before)) => shown.iter().eq([&before]),
                 (Basis::Shown(shown), None) => shown.is_empty(),
-                (Basis::CurrentValues | Basis::Blind | Basis::Nothing, _) => false,
+                (Basis::CurrentValues | Basis::Nothing, _) => false,
             };
             follows && !write.deletes && 2 * write.w.of(history.replicas) > history.replicas
         }

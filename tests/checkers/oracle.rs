@@ -102,10 +102,9 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
             let left = if copies >= majority { copies } else { copies.saturating_sub(wiped.len()) };
             if is_committed && write.ended < operation.invoked && meets(*r, left) {
                 must |= bit;
-                if copies >= majority && r.of(history.replicas) >= majority && is_pinned(history, *id, write)
-                {
-                    pinned |= bit;
-                }
+            }
+            if r.of(history.replicas) >= majority && is_pinned(history, *id, write, operation) {
+                pinned |= bit;
             }
         }
         let shown = seen.ids().iter().map(|id| bit_of.get(id).map(|bit| 1 << bit)).sum::<Option<Set>>();
@@ -142,19 +141,21 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
     assign(history, &reads, &fits, &mut Vec::new())
 }
 
-/// Whether only majority reads that began after the commit have seen other attempts of this majority write.
-fn is_pinned(history: &History, id: WriteId, write: &Operation) -> bool {
-    let misses_the_pin = |read: &Operation| {
-        let (Action::Read { r, .. }, Ending::Answered(seen)) = (&read.action, &read.ending) else {
-            return false;
+/// Whether this is a strict majority write whose attempts `reader` finds linked: only atomic reads have seen it, or it
+/// was committed earlier, and only those and later majority reads have seen its other attempts.
+fn is_pinned(history: &History, id: WriteId, write: &Operation, reader: &Operation) -> bool {
+    let is_harmless = |read: &Operation| {
+        let (Action::Read { r, atomic: false }, Ending::Answered(seen)) = (&read.action, &read.ending) else {
+            return true;
         };
-        (read.invoked <= write.ended || r.of(history.replicas) <= history.replicas / 2)
-            && seen
-                .values
-                .iter()
-                .any(|(value, dot)| *value == id && write.ending != Ending::Committed(Some(*dot)))
+        let is_later = write.ended < read.invoked && r.of(history.replicas) > history.replicas / 2;
+        seen.values.iter().filter(|(value, _)| *value == id).all(|(_, dot)| {
+            matches!(write.ending, Ending::Committed(own) if own == Some(*dot) || is_later)
+                && write.ended < reader.invoked
+        })
     };
-    history.retries_are_exact && !history.operations.iter().any(misses_the_pin)
+    let is_strict = matches!(write.action, Action::Write { w, sloppy: false, .. } if w.of(history.replicas) > history.replicas / 2);
+    history.retries_are_exact && is_strict && history.operations.iter().all(is_harmless)
 }
 
 /// The values that were returned under several dots, or committed under an unknown one.

@@ -252,20 +252,16 @@ fn late_response_from_a_silent_coordinator_counts() {
 }
 
 #[test]
-fn late_commit_of_the_first_attempt_is_confirmed_by_a_retry_to_the_same_node() {
+fn late_commit_of_the_first_attempt_counts_while_a_retry_is_in_flight() {
     let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
         1 => Reaction::Later(Duration::from_secs(2), committed(1)),
-        2 => Reaction::Silence,
-        _ => Reaction::Later(Duration::ZERO, committed(1)),
+        _ => Reaction::Silence,
     });
     let mut options = cluster.options();
     options.deadlines.patience = Duration::from_millis(50);
     let client = cluster.dialled_client(options);
-    // The confirmation does not count towards the limit.
     let receipt = block_on(client.put_blind("k", "v").attempts(2).into_future()).unwrap();
-    let node_of =
-        |attempt| cluster.writes().into_iter().find(|(_, write)| write.attempt == attempt).unwrap().0;
-    assert_eq!((receipt.attempt, node_of(3)), (3, node_of(1)));
+    assert_eq!((receipt.attempt, cluster.writes().len()), (1, 2));
 }
 
 #[test]
@@ -366,20 +362,18 @@ fn throttled_writes_are_never_sent_and_report_not_applied() {
 }
 
 #[test]
-fn only_increments_with_w_below_n_default_to_a_sloppy_quorum() {
+fn quorums_are_sloppy_only_on_request() {
     let store = ScriptedStore::default();
     let cluster = Cluster::start(3, move |_, frame| Reaction::Answer(store.answer(frame)));
     let client = cluster.client();
     let increment = || client.increment("k", 1);
     let cases = [
-        (increment(), true),
-        (increment().w(Level::Count(2)), true),
-        (increment().strict(), false),
-        (increment().w(Level::All), false),
-        (increment().w(Level::Count(3)), false),
+        (increment(), false),
+        (increment().sloppy(), true),
+        (increment().sloppy().strict(), false),
         (increment().sloppy().w(Level::All), true),
         (client.put_blind("k", "v"), false),
-        (client.delete("k").w(Level::All), false),
+        (client.delete("k").sloppy(), false),
     ];
     for (number, (write, is_sloppy)) in cases.into_iter().enumerate() {
         block_on(write.into_future()).unwrap();

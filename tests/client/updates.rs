@@ -150,5 +150,5 @@ fn context_is_sent_with_its_own_key() {
     assert!(matches!(error, WriteError::NotApplied { .. }), "{error}");
     assert_eq!(cluster.writes().len(), 3);
     let first = &cluster.seen()[0].1.request;
-    assert!(matches!(first, Request::Read(read) if read.r == Level::One && read.atomic));
+    assert!(matches!(first, Request::Read(read) if read.r == Level::One && read.atomic == Some(true)));
 }

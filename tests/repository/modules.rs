@@ -1,4 +1,4 @@
-//! Keeps the centre of the protocol readable from the bottom up: its modules import each other in one direction only.
+//! Keeps the centre of the protocol and the client readable from the bottom up: their modules import each other in one direction only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::Path;
 use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemMod, UseTree};
 
-/// A module's path in the `protocol` crate, such as `["replication", "put"]`.
+/// A module's path in its crate, such as `["replication", "put"]`.
 type Module = Vec<String>;
 
 /// The modules that each module imports.
@@ -61,24 +61,27 @@ fn is_for_tests(attributes: &[Attribute]) -> bool {
 }
 
 /// Collects the paths that a module and its descendants name.
-fn read(module: Module, found: &mut BTreeMap<Module, Paths>) {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/protocol").join(module.join("/") + ".rs");
+fn read(krate: &str, module: Module, found: &mut BTreeMap<Module, Paths>) {
+    let name = if module.is_empty() { "lib".to_owned() } else { module.join("/") };
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(krate).join(name + ".rs");
     let file = syn::parse_file(&fs::read_to_string(file).unwrap()).unwrap();
     for item in &file.items {
         if let Item::Mod(child) = item
             && child.content.is_none()
             && !is_for_tests(&child.attrs)
         {
-            read([&module[..], &[child.ident.to_string()]].concat(), found);
+            read(krate, [&module[..], &[child.ident.to_string()]].concat(), found);
         }
     }
     found.entry(module).or_default().visit_file(&file);
 }
 
-/// The imports between the files of a top-level module.
+/// The imports between the files of a top-level module, such as `protocol::replication`, or of a whole crate.
 fn imports(root: &str) -> Graph {
     let mut files = BTreeMap::new();
-    read(vec![root.to_owned()], &mut files);
+    let (krate, module) =
+        root.split_once("::").map_or((root, None), |(krate, module)| (krate, Some(module.to_owned())));
+    read(krate, Vec::from_iter(module), &mut files);
     let resolve = |from: &Module, path: &[String]| {
         let mut module = from.clone();
         for segment in path {
@@ -89,7 +92,7 @@ fn imports(root: &str) -> Graph {
                 name => module.push(name.to_owned()),
             }
         }
-        (1..=module.len()).rev().map(|end| module[..end].to_vec()).find(|module| files.contains_key(module))
+        (0..=module.len()).rev().map(|end| module[..end].to_vec()).find(|module| files.contains_key(module))
     };
     let imported = |from, paths: &Paths| {
         paths.0.iter().filter_map(|path| resolve(from, path)).filter(|to| to != from).collect()
@@ -132,8 +135,8 @@ fn replication(path: &str) -> Module {
 }
 
 #[test]
-fn replication_and_membership_have_no_cycles() {
-    for root in ["replication", "membership"] {
+fn replication_membership_and_the_client_have_no_cycles() {
+    for root in ["protocol::replication", "protocol::membership", "client"] {
         let files = imports(root);
         assert!(files.values().flatten().count() > 50, "too few imports were found in {root}");
         assert_eq!(in_cycles(&files), [""; 0], "these files import each other");
@@ -143,7 +146,7 @@ fn replication_and_membership_have_no_cycles() {
 
 #[test]
 fn a_cycle_is_found_even_if_it_only_connects_folders() {
-    let mut files = imports("replication");
+    let mut files = imports("protocol::replication");
     files.get_mut(&replication("reads::repair")).unwrap().insert(replication("registers::turns"));
     assert_eq!(in_cycles(&files), [""; 0]);
     assert!(in_cycles(&between_folders(&files)).contains(&"replication::reads".to_owned()));
@@ -153,7 +156,7 @@ fn a_cycle_is_found_even_if_it_only_connects_folders() {
 
 #[test]
 fn puts_and_gets_need_no_counters_maps_or_registers() {
-    let folders = between_folders(&imports("replication"));
+    let folders = between_folders(&imports("protocol::replication"));
     for special in ["counters", "maps", "registers"].map(replication) {
         assert!(folders[&replication("coordinator")].contains(&special));
         for plain in ["put", "get", "round"] {

@@ -109,7 +109,12 @@ impl Host {
     }
 
     fn put(&mut self, key: &Bytes, record: &Record) {
-        let change = Change::Merge { record: record.clone(), own: Actor(0), age: RecordAge::default() };
+        let change = Change::Merge {
+            is_write_back: false,
+            record: record.clone(),
+            own: Actor(0),
+            age: RecordAge::default(),
+        };
         let slot = Slot::of_key(key);
         self.execute(DiskRequest::Update { slot, key: key.clone(), change });
         // Sync and flush after every second write, so that listings cover both the store and the memtable.
@@ -304,7 +309,7 @@ impl World {
                 Effect::Merge { token, key, record, epoch } => {
                     let host = &mut self.hosts[from];
                     let age = RecordAge { read: epoch, ..RecordAge::default() };
-                    let change = Change::Merge { record, own: Actor(0), age };
+                    let change = Change::Merge { is_write_back: false, record, own: Actor(0), age };
                     let slot = Slot::of_key(&key);
                     let applied = if host.untrusted.contains(&slot) {
                         Applied::Refused(starling_core::causality::Refusal::Lost)

@@ -26,6 +26,7 @@ mod bad_input;
 mod cli;
 mod deployment;
 mod disk_faults;
+mod full_disks;
 mod http;
 mod import;
 mod init;

@@ -288,7 +288,7 @@ impl Worker {
         if !is_there && reading.may_be_held_lease() {
             return Err((Code::BadRequest, HELD.to_owned()));
         }
-        let mut put = self.client.put_with(reading.context(), pair.value.clone()).w(self.w);
+        let mut put = self.client.put_with(reading.context(), pair.value.clone()).even_a_counter().w(self.w);
         // Free the old values early: they may be much larger than the record, and the queue's byte limit does
         // not account for them.
         drop(reading);

@@ -43,10 +43,7 @@ pub struct SharedOperation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SharedAction {
     /// A read through a coordinator, or a direct read.
-    Read {
-        /// Whether the result must be on a majority before it is returned.
-        atomic: bool,
-    },
+    Read,
     /// Writes the value that [`SharedKey::value`] derives from the operation's index.
     Put {
         /// The values that it may replace.
@@ -65,9 +62,7 @@ pub enum SharedAction {
 pub enum Replaces {
     /// A put without a context.
     Nothing,
-    /// A blind delete.
-    Everything,
-    /// A delete with the context of the client library's own read, which had ended by this time.
+    /// A set or delete with the context of the client library's own read, which had ended by this time.
     ReadBy(Moment),
     /// The write carries the context of the read with this index.
     Context(usize),

@@ -16,15 +16,23 @@ pub fn check(history: &History) -> Vec<Violation> {
 }
 
 fn first_wrong_sum(history: &History, counter: &Counter) -> Option<Violation> {
+    // When a read that counted each increment has first ended. It has then stored the increment on a majority.
+    let mut first_read = [Moment::NEVER; INCREMENTS_MAX];
+    for sum in &counter.sums {
+        let number = sum.values.first().and_then(number_in).unwrap_or(0);
+        for (at, times) in first_read.iter_mut().zip(Counter::counts(number, INCREMENTS_MAX).0) {
+            *at = if times > 0 { sum.ended.min(*at) } else { *at };
+        }
+    }
     counter.sums.iter().find_map(|sum| {
-        let wrong = problem(history, counter, sum)?;
+        let wrong = problem(history, counter, sum, &first_read)?;
         let (invoked, ended) = (sum.invoked, sum.ended);
         let evidence = format!("a read between {} and {} {wrong}", seconds(invoked), seconds(ended));
         Some(Violation::of_key(Invariant::Counters, &counter.key, (invoked, ended), evidence))
     })
 }
 
-fn problem(history: &History, counter: &Counter, sum: &Sum) -> Option<String> {
+fn problem(history: &History, counter: &Counter, sum: &Sum, first_read: &[Moment]) -> Option<String> {
     let number = match &sum.values[..] {
         [] => 0,
         [value] if let Some(number) = number_in(value) => number,
@@ -50,10 +58,11 @@ fn problem(history: &History, counter: &Counter, sum: &Sum) -> Option<String> {
             let knew_it = is_committed(increment) && increment.ended < deletion.started;
             is_committed(deletion) && deletion.ended < sum.invoked && knew_it
         });
-        let is_due = is_committed(increment)
-            && increment.ended < sum.invoked
-            && !may_be_deleted_by(sum.ended)
-            && (!increment.is_weak || sees_weak_increments);
+        let is_on_majority = first_read[place] < sum.invoked
+            || is_committed(increment)
+                && increment.ended < sum.invoked
+                && (!increment.is_weak || sees_weak_increments);
+        let is_due = is_on_majority && !may_be_deleted_by(sum.ended);
         let may_count = increment.outcome != Outcome::NotApplied && increment.started < sum.ended;
         let (least, most) = (i64::from(is_due), i64::from(may_count && !is_deleted));
         (times < least || times > most).then(|| {

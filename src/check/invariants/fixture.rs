@@ -76,7 +76,7 @@ impl HistoryBuilder {
 
     /// A delete without a context.
     pub fn blind_delete(&mut self, id: u64, when: Range<u64>) -> &mut HistoryBuilder {
-        self.write(id, true, Basis::Blind, Level::Majority, when, Ending::Committed(None))
+        self.write(id, true, Basis::CurrentValues, Level::Majority, when, Ending::Committed(None))
     }
 
     pub fn read(&mut self, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
@@ -208,11 +208,12 @@ pub fn promised(record: &Record, number: u64) -> Record {
 /// The register's next state when `value` is written under ballot `number`.
 pub fn voted(record: &Record, number: u64, value: u64) -> Record {
     let write = ConditionalWrite {
-        guard: Guard::Nothing,
+        guard: Guard::Unchanged(record.context().clone()),
         value: Some(WriteId(value).to_value()),
         expires: None,
         operation: OperationId { started: WallTime(1), nonce: value },
         is_retry: false,
+        is_keyed: false,
     };
     record.next_state(ballot(number), Some(&write), WallTime(1)).0
 }

@@ -106,15 +106,8 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.blind_delete(2, 20..30).put(1, &[], 40..50).final_reads(&[]);
         assert_eq!(check(&builder.history).len(), 1, "the delete had ended before the value was written");
-        // A second attempt may arrive so late that 64 newer operations have pushed the first out of the
-        // record.
         builder.history.operations[0].attempts = 2;
-        assert_eq!(check(&builder.history).len(), 1);
-        (100..200).for_each(|id| {
-            builder.unknown_put(id, &[], 33..34);
-        });
-        assert_eq!(check(&builder.history).len(), 1, "the retry has pinned its mark");
-        builder.unpin(0);
-        assert_eq!(check(&builder.history), []);
+        (100..200).for_each(|id| _ = builder.unknown_put(id, &[], 33..34));
+        assert_eq!(check(&builder.history).len(), 1, "not even if a late retry has left the window");
     }
 }

@@ -36,8 +36,8 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
     for (key, operations) in history.by_key() {
         let writes = Writes::of(history, &operations);
-        let dead = superseded(&writes, |_| true);
-        let dead_at_majority = superseded(&writes, |write| history.is_at_majority(write));
+        let dead = superseded(history, &writes, |_| true);
+        let dead_at_majority = superseded(history, &writes, |write| history.is_at_majority(write));
         let read_of_all = |index: usize| {
             history.operations[index]
                 .as_answered()
@@ -70,13 +70,24 @@ pub fn check(history: &History) -> Vec<Violation> {
 
 /// For each value that a committed write superseded: when that first happened, and by which write.
 fn superseded(
+    history: &History,
     writes: &Writes<'_>,
     counts: impl Fn(&IndexedWrite<'_>) -> bool,
 ) -> BTreeMap<WriteId, (Moment, WriteId)> {
     let mut dead = BTreeMap::new();
     for write in writes.iter().filter(|write| write.is_committed() && counts(write)) {
-        let Basis::Shown(shown) = write.basis else { continue };
-        for id in shown {
+        // The library's own majority read finds every write that a majority has committed.
+        let is_found = |earlier: &&IndexedWrite<'_>| {
+            history.is_at_majority(earlier) && earlier.operation.ended < write.operation.invoked
+        };
+        let replaced = match write.basis {
+            Basis::Shown(shown) => Vec::from_iter(shown),
+            Basis::CurrentValues if history.is_at_majority(write) => {
+                writes.iter().filter(is_found).map(|earlier| &earlier.id).collect()
+            }
+            Basis::CurrentValues | Basis::Nothing => continue,
+        };
+        for id in replaced {
             let by = (write.operation.ended, write.id);
             let since = dead.entry(*id).or_insert(by);
             *since = by.min(*since);

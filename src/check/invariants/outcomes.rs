@@ -11,7 +11,11 @@ use super::{Invariant, Violation, seconds};
 /// Searches all reads and final records for the values of writes that were rejected or should have been.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    let mut violations = Vec::new();
+    let mut violations = Vec::from_iter(history.short_quorum.iter().map(|short| {
+        let evidence =
+            format!("a request at level {:?} succeeded with {} replicas", short.level, short.replicas);
+        Violation::of_key(Invariant::HonestAnswers, &short.key, (short.at, short.at), evidence)
+    }));
     for (key, operations) in history.by_key() {
         let writes = operations.iter().filter_map(|&index| history.operations[index].as_write(index));
         let failed: BTreeMap<WriteId, IndexedWrite<'_>> =

@@ -17,35 +17,7 @@ use super::{Invariant, Violation, seconds};
 /// Checks each register independently.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    history
-        .registers
-        .iter()
-        .filter_map(|register| problem(&after_lost_disks(register, history), history))
-        .collect()
-}
-
-/// Makes a committed unconditional put *unknown* if a replica may have acknowledged it only because it had lost
-/// the record, and with it the knowledge that the key was a register.
-fn after_lost_disks(register: &Register, history: &History) -> Register {
-    let is_conditional =
-        |write: &&RegisterOperation| matches!(write.action, RegisterAction::Write { expects: Some(_), .. });
-    let mut register = register.clone();
-    let Some(first) = register.operations.iter().find(is_conditional).map(|write| write.started) else {
-        return register;
-    };
-    let losses = || history.lost_disks.iter().filter(|disk| disk.may_have_held(&register.key, None));
-    for put in &mut register.operations {
-        // Version 0 marks an atomic update, which always goes through Paxos.
-        let is_plain = matches!(put.action, RegisterAction::Write { expects: None, value: Some(_), .. })
-            && matches!(put.result, RegisterResult::Done(1..));
-        if is_plain
-            && first <= put.ended
-            && losses().any(|disk| first <= disk.until && disk.from <= put.ended)
-        {
-            (put.result, put.ended) = (RegisterResult::Unknown, Moment::NEVER);
-        }
-    }
-    register
+    history.registers.iter().filter_map(|register| problem(register, history)).collect()
 }
 
 fn problem(register: &Register, history: &History) -> Option<Violation> {
@@ -252,10 +224,10 @@ mod tests {
             operation([5, 6], plain, RegisterResult::Done(2)),
             operation([8, 9], RegisterAction::Read, shown("a", 1)),
         ];
-        for (lost_at, violations) in [(1, 1), (4, 0), (7, 1)] {
+        for lost_at in [1, 4, 7] {
             let registers = vec![Register { key: "k".into(), operations: operations.clone() }];
             let lost_disks = vec![crate::history::LostDisk::at(Moment(lost_at), 0)];
-            assert_eq!(check(&History { registers, lost_disks, ..History::default() }).len(), violations);
+            assert_eq!(check(&History { registers, lost_disks, ..History::default() }).len(), 1);
         }
     }
 

@@ -114,10 +114,7 @@ fn first_wrong_read(
         let visible = seen.ids();
         // If the read returned a value, it cannot have seen a write that supersedes that value. Such a write
         // therefore cannot explain why another value is missing.
-        let meets_pin = |id| {
-            let is_earlier = writes.get(id).is_some_and(|write| write.operation.ended < read.invoked);
-            history.is_majority(r_level) && writes.is_pinned(id) && is_earlier
-        };
+        let meets_pin = |id| history.is_majority(r_level) && writes.is_pinned(id, read.invoked);
         let standing: BTreeSet<WriteId> =
             visible.iter().copied().filter(|id| writes.has_one_dot(*id) || meets_pin(*id)).collect();
         let may_know =

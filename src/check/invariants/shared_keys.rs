@@ -7,12 +7,9 @@
 //! | write | may replace a put | may replace an increment |
 //! | --- | --- | --- |
 //! | put without a context, increment, bulk insert, CAS on absence | no | no |
-//! | put or delete with a context | if its client had read the put | see (1) |
-//! | delete without a context | unless the put started after the delete ended | see (2) |
+//! | put or delete with a context | if its client had read the put | if its client had read the increment, in a register |
+//! | set, or delete without a context | unless the put started after it ended | unless the increment started after it ended |
 //! | CAS on a value or version | if its client had read the put | if its client had read the increment |
-//!
-//! 1. If its client had read the key as a counter, and the increment started before the put or delete ended.
-//! 2. If the increment started before the delete ended, or if any increment was concurrent with a blind delete.
 //!
 //! The rules are checked against every *observation*: a read, a successful CAS (which saw the state that its
 //! condition names), a bulk insert (which saw no value), and a listing.
@@ -20,7 +17,6 @@
 //! put writes either a multiple of `4^26` or a string.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
@@ -30,9 +26,6 @@ use super::super::history::shared_keys::{Replaces, SharedAction, SharedKey, Shar
 use super::super::history::{History, Listing};
 use super::expiry::{CLOCKS_WITHIN, must_have_expired};
 use super::{Invariant, Violation, seconds};
-
-/// The time from the start of a write until all of its attempts have passed their deadlines.
-const ATTEMPTS_END_WITHIN: Duration = Duration::from_secs(5);
 
 /// Checks each shared key independently.
 #[must_use]
@@ -47,24 +40,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let evidence = format!("{}; operations on the key: {}", problem.evidence, describe(key));
         Some(Violation::of_key(Invariant::SharedKeys, &key.key, span, evidence))
     };
-    history
-        .shared_keys
-        .iter()
-        .filter(|key| !may_have_lost_its_register(key, history))
-        .filter_map(violation)
-        .collect()
-}
-
-/// Whether a replica may have acknowledged a plain write because it had lost its disk and no longer knew that
-/// the key was a register. The protocol makes no guarantee about such a write.
-fn may_have_lost_its_register(key: &SharedKey, history: &History) -> bool {
-    let Some(first_ballot) = history.first_ballots.get(&key.key) else { return false };
-    let writes =
-        key.operations.iter().filter(|operation| !matches!(operation.action, SharedAction::Read { .. }));
-    let plain = writes.filter(|write| !is_conditional(write) && write.outcome != Outcome::NotApplied);
-    let last = plain.map(|write| write.ended.min(write.started + ATTEMPTS_END_WITHIN)).max();
-    let mut losses = history.lost_disks.iter().filter(|disk| disk.may_have_held(&key.key, None));
-    losses.any(|disk| *first_ballot <= disk.until && Some(disk.from) <= last)
+    history.shared_keys.iter().filter_map(violation).collect()
 }
 
 struct Problem {
@@ -117,7 +93,7 @@ impl<'a> Checker<'a> {
         for (index, operation) in self.committed() {
             let observation = Observation::of(index, operation);
             match (operation.action, replaces(operation)) {
-                (SharedAction::Read { .. }, _) => self.check_state(observation, &self.returned[index])?,
+                (SharedAction::Read, _) => self.check_state(observation, &self.returned[index])?,
                 (_, Replaces::IfAbsent | Replaces::IfNew) => self.check_state(observation, &nothing)?,
                 (_, Replaces::IfUnchanged(read)) => {
                     self.check_state(observation, &self.returned[read])?;
@@ -169,21 +145,12 @@ impl<'a> Checker<'a> {
         self.operations[index].action == SharedAction::Increment
     }
 
-    /// Whether this is an increment that raced with a delete or overwrite of the counter.
-    fn may_be_withdrawn(&self, write: usize) -> bool {
-        self.is_increment(write)
-            && self.history.allows(Exemption::WithdrawnIncrement)
-            && self.may_be_replaced(write, Observation::of(write, &self.operations[write]))
-    }
-
     fn must_be_visible(&self, write: usize, observation: Observation) -> bool {
         let operation = &self.operations[write];
-        // A write must be visible once it is committed, or once an atomic read has returned it, because an
-        // atomic read writes its result back to a majority.
+        // A write must be visible once it is committed, or once a read has returned it, because a
+        // majority read writes its result back.
         let proves_it = |(index, by): (usize, &SharedOperation)| {
-            let is_atomic = by.action == SharedAction::Read { atomic: true };
-            by.ended < observation.started
-                && (index == write || is_atomic && self.returned[index].contains(&write))
+            by.ended < observation.started && (index == write || self.returned[index].contains(&write))
         };
         self.committed().any(proves_it)
             && expires(operation).is_none_or(|expires| observation.ended + CLOCKS_WITHIN < expires)
@@ -214,18 +181,13 @@ impl<'a> Checker<'a> {
             let is_later = by.ended < self.operations[write].started;
             let can_reach = match replaces(by) {
                 Replaces::Nothing | Replaces::IfAbsent | Replaces::IfNew => false,
-                // The delete of a register is blind.
+                // A register is overwritten without a context.
                 Replaces::ReadBy(time)
                     if self.history.first_ballots.get(&self.key.key).is_none_or(|at| time < *at) =>
                 {
                     !is_later && (is_increment || self.operations[write].started <= time)
                 }
-                Replaces::Everything | Replaces::ReadBy(_) => {
-                    !is_later || is_increment && self.overlaps_an_increment(by)
-                }
-                Replaces::Context(read) if is_increment => {
-                    !is_later && self.returned[read].iter().any(|seen| self.is_increment(*seen))
-                }
+                Replaces::ReadBy(_) => !is_later,
                 Replaces::Context(read) | Replaces::IfUnchanged(read) => self.returned[read].contains(&write),
             };
             can_reach
@@ -233,18 +195,6 @@ impl<'a> Checker<'a> {
                 && by.started <= observation.ended
                 && observation.by != Some(index)
         })
-    }
-
-    /// Whether any increment was concurrent with this delete. Each attempt of a blind delete
-    /// reads the key again. An attempt that did not commit may have found a partial sum (one actor's share of
-    /// the counter) that the committed attempt missed. When the uncommitted attempt's record reaches the
-    /// other replicas, it deletes that partial sum, including the increments added to it since.
-    fn overlaps_an_increment(&self, delete: &SharedOperation) -> bool {
-        let mut increments =
-            self.operations.iter().filter(|operation| operation.action == SharedAction::Increment);
-        self.history.allows(Exemption::RetriedCounterDelete)
-            && increments
-                .any(|increment| increment.started <= delete.ended && delete.started <= increment.ended)
     }
 
     /// The reason why the observation must not include this write, or `None` if it may.
@@ -260,39 +210,18 @@ impl<'a> Checker<'a> {
         if expires(operation).is_some_and(|at| must_have_expired(self.history, &self.key.key, at, span)) {
             return Some("had expired".into());
         }
-        // Until a write has ended, another attempt of it may still take effect.
-        let has_replaced = |(index, by): &(usize, &SharedOperation)| {
+        let has_replaced = |(_, by): &(usize, &SharedOperation)| {
             let covers = match replaces(by) {
                 Replaces::Nothing | Replaces::IfAbsent | Replaces::IfNew => false,
-                Replaces::Everything | Replaces::ReadBy(_) | Replaces::IfUnchanged(_) => true,
-                Replaces::Context(read) => {
-                    self.returned[read].contains(&write)
-                        && !self.may_have_read_a_withdrawal(read, write, *index)
+                Replaces::ReadBy(_) => operation.ended < by.started,
+                Replaces::IfUnchanged(read) => {
+                    operation.ended < by.started || self.returned[read].contains(&write)
                 }
+                Replaces::Context(read) => self.returned[read].contains(&write),
             };
-            covers && operation.ended < by.started && by.ended < observation.started
+            covers && by.ended < observation.started
         };
         self.committed().find(has_replaced).map(|(by, _)| format!("#{by} had replaced"))
-    }
-
-    /// Whether `read` may have counted an attempt of this increment that was then withdrawn, because a write other
-    /// than `except` deleted its partial sum. The read's context does not cover the retry.
-    fn may_have_read_a_withdrawal(&self, read: usize, increment: usize, except: usize) -> bool {
-        let (read_started, increment_ended) =
-            (self.operations[read].started, self.operations[increment].ended);
-        let deletes_the_sum = |(index, by): (usize, &SharedOperation)| {
-            let covers_a_sum = match replaces(by) {
-                Replaces::Everything | Replaces::ReadBy(_) => true,
-                Replaces::Context(seen) => self.returned[seen].iter().any(|write| self.is_increment(*write)),
-                _ => false,
-            };
-            // The read would have seen a write that had ended before it.
-            let is_racing = by.started <= increment_ended && read_started <= by.ended;
-            index != except && covers_a_sum && is_racing && by.outcome != Outcome::NotApplied
-        };
-        self.may_be_withdrawn(increment)
-            && read_started <= increment_ended
-            && self.operations.iter().enumerate().any(deletes_the_sum)
     }
 }
 
@@ -326,12 +255,8 @@ fn decode(read: &SharedOperation, operations: &[SharedOperation]) -> Result<BTre
 fn replaces(operation: &SharedOperation) -> Replaces {
     match operation.action {
         SharedAction::Put { replaces, .. } | SharedAction::Delete(replaces) => replaces,
-        SharedAction::Read { .. } | SharedAction::Increment => Replaces::Nothing,
+        SharedAction::Read | SharedAction::Increment => Replaces::Nothing,
     }
-}
-
-fn is_conditional(operation: &SharedOperation) -> bool {
-    matches!(replaces(operation), Replaces::IfAbsent | Replaces::IfUnchanged(_))
 }
 
 fn expires(operation: &SharedOperation) -> Option<Moment> {

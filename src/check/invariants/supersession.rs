@@ -16,13 +16,13 @@ const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Writes<'a> {
     by_id: BTreeMap<WriteId, IndexedWrite<'a>>,
     successors: BTreeMap<WriteId, Vec<IndexedWrite<'a>>>,
-    /// Deletes without a context, which read the key themselves.
-    blind_deletes: Vec<IndexedWrite<'a>>,
+    /// Sets, and deletes without a context, which read the key themselves.
+    overwrites: Vec<IndexedWrite<'a>>,
     /// The sorted start times of the writes that may have taken effect.
     starts: Vec<Moment>,
     history: &'a History,
-    /// The writes that are [pinned](Writes::is_pinned).
-    pinned: BTreeSet<WriteId>,
+    /// The writes that are [pinned](Writes::is_pinned), and since when, if not from the start.
+    pinned: BTreeMap<WriteId, Option<Moment>>,
     /// The dot under which every reader saw each value. `None` if readers saw the value under several dots,
     /// or if the write's response did not include its dot.
     dots: BTreeMap<WriteId, Option<Dot>>,
@@ -33,7 +33,7 @@ impl<'a> Writes<'a> {
         let mut writes = Writes {
             by_id: BTreeMap::new(),
             successors: BTreeMap::new(),
-            blind_deletes: Vec::new(),
+            overwrites: Vec::new(),
             starts: Vec::new(),
             history,
             pinned: pinned(history, operations),
@@ -66,7 +66,7 @@ impl<'a> Writes<'a> {
                         writes.successors.entry(*id).or_default().push(write);
                     }
                 }
-                Basis::CurrentValues | Basis::Blind => writes.blind_deletes.push(write),
+                Basis::CurrentValues => writes.overwrites.push(write),
                 Basis::Nothing => {}
             }
             if write.is_possible() {
@@ -91,16 +91,15 @@ impl<'a> Writes<'a> {
         self.dots.get(&id).is_some_and(Option::is_some) || !self.history.allows(Exemption::SeveralDots)
     }
 
-    /// Whether all attempts of this write are recognised for ever: it was committed by a majority, and no client can
-    /// have superseded only another attempt, through a read that was too early or below a majority.
-    pub(super) fn is_pinned(&self, id: WriteId) -> bool {
-        self.pinned.contains(&id)
+    /// Whether replacing one attempt of this write replaces them all, for a majority read that starts at `time`.
+    pub(super) fn is_pinned(&self, id: WriteId, time: Moment) -> bool {
+        self.pinned.get(&id).is_some_and(|since| since.is_none_or(|since| since < time))
     }
 
     /// Whether the value may return by `until`, although it has been superseded.
     pub(super) fn may_return(&self, id: WriteId, until: Moment) -> bool {
         self.history.allows(Exemption::ForgottenWrite)
-            && !self.is_pinned(id)
+            && !self.pinned.contains_key(&id)
             && !self.is_remembered(id, until)
     }
 
@@ -135,7 +134,7 @@ impl<'a> Writes<'a> {
             if !met.insert(id) {
                 continue;
             }
-            if visible.contains(&id) || self.may_be_deleted_blindly(id, until) {
+            if visible.contains(&id) || self.may_be_overwritten(id, until) {
                 return true;
             }
             for write in self.successors.get(&id).into_iter().flatten() {
@@ -157,9 +156,8 @@ impl<'a> Writes<'a> {
     /// without a pin.
     ///
     /// A record remembers the latest [`OPERATIONS_MAX`] operations on its key, and forgets any that started
-    /// more than an operation lifetime (the deduplication window) before the latest one. Beyond that
-    /// documented limit, a late attempt counts as a new write and its value reappears. The same happens if a
-    /// second coordinator executed an attempt and its record is merged only after that limit.
+    /// more than an operation lifetime (the deduplication window) before the latest one. If a second
+    /// coordinator executed an attempt, and its record is merged only after that, the value reappears.
     fn is_remembered(&self, id: WriteId, until: Moment) -> bool {
         let Some(write) = self.get(id) else { return true };
         let invoked = write.operation.invoked;
@@ -169,62 +167,43 @@ impl<'a> Writes<'a> {
             && before(until) <= before(outlived)
     }
 
-    /// When a virtual machine that is paused at `time` resumes. Its clocks do not show how long a request has waited.
-    fn end_of_pauses(&self, time: Moment) -> Moment {
-        self.history
-            .vm_pauses
-            .iter()
-            .fold(time, |end, (from, to)| if *from <= end { end.max(*to) } else { end })
-    }
-
-    /// Whether a delete without a context may have removed this write.
-    fn may_be_deleted_blindly(&self, id: WriteId, until: Moment) -> bool {
-        let Some(swept) = self.get(id) else { return false };
-        let possible = |delete: &&IndexedWrite<'a>| delete.is_possible() && delete.operation.invoked < until;
-        // Try the latest delete first: it is the most likely to have ended after the write started.
-        self.blind_deletes.iter().rev().filter(possible).any(|delete| {
-            // A blind delete without a response may still be in flight. A retry of a completed one can also take
-            // effect again, if the records have forgotten the first attempt, or if its read of five replicas overlaps
-            // the commit. Neither can happen later than one operation lifetime after the delete ended, unless clocks
-            // are skewed.
-            let is_recognised = self.is_pinned(delete.id) || self.is_remembered(delete.id, until);
-            let is_over = delete.operation.attempts < 2 || is_recognised && self.history.replicas < 5;
-            let ended = match delete.operation.ended {
-                ended if *delete.basis == Basis::CurrentValues => ended,
-                _ if !self.history.retries_are_exact => Moment::NEVER,
-                ended if delete.is_committed() && is_over => ended,
-                ended if !self.history.allows(Exemption::LateDelete) => ended,
-                Moment::NEVER => Moment::NEVER,
-                ended if delete.is_committed() => ended + OPERATION_LIFETIME + CLOCKS_DIFFER_MAX,
-                ended => self.end_of_pauses(ended) + OPERATION_LIFETIME + CLOCKS_DIFFER_MAX,
-            };
-            swept.operation.invoked < ended
+    /// Whether the read of a set, or of a delete without a context, may have found this write.
+    fn may_be_overwritten(&self, id: WriteId, until: Moment) -> bool {
+        let Some(write) = self.get(id) else { return false };
+        // Try the latest one first: it is the most likely to have ended after the write started.
+        self.overwrites.iter().rev().any(|by| {
+            by.id != id
+                && by.is_possible()
+                && by.operation.invoked < until
+                && write.operation.invoked < by.operation.ended
         })
     }
 }
 
-fn pinned(history: &History, operations: &[usize]) -> BTreeSet<WriteId> {
-    if !history.retries_are_exact {
-        return BTreeSet::new();
-    }
+/// A write is pinned from the start if it asked for a strict majority, and only atomic reads have returned it. If another
+/// read has, it is pinned from its commit, unless that read may have returned another attempt without its pin.
+fn pinned(history: &History, operations: &[usize]) -> BTreeMap<WriteId, Option<Moment>> {
     let writes = operations.iter().filter_map(|&index| history.operations[index].as_write(index));
-    let mut pinned: BTreeMap<WriteId, &Operation> = writes
-        .filter(|write| history.is_at_majority(write))
-        .map(|write| (write.id, write.operation))
-        .collect();
-    for read in operations.iter().map(|&index| &history.operations[index]) {
+    let strict =
+        writes.filter(|write| history.retries_are_exact && !write.sloppy && history.is_majority(write.w));
+    let mut pinned: BTreeMap<WriteId, (&Operation, Option<Moment>)> =
+        strict.map(|write| (write.id, (write.operation, None))).collect();
+    for read in
+        operations.iter().map(|&index| &history.operations[index]).filter(|read| read.as_atomic().is_none())
+    {
         let Some((r, seen)) = read.as_answered() else { continue };
         for (id, dot) in &seen.values {
-            let may_have_missed_it = |write: &&Operation| {
-                write.ending != Ending::Committed(Some(*dot))
-                    && (read.invoked <= write.ended || !history.is_majority(r))
-            };
-            if pinned.get(id).is_some_and(may_have_missed_it) {
-                pinned.remove(id);
+            let Some((write, since)) = pinned.get_mut(id) else { continue };
+            let is_later = write.ended < read.invoked && history.is_majority(r);
+            match write.ending {
+                Ending::Committed(committed) if committed == Some(*dot) || is_later => {
+                    *since = Some(write.ended)
+                }
+                _ => _ = pinned.remove(id),
             }
         }
     }
-    pinned.into_keys().collect()
+    pinned.into_iter().map(|(id, (_, since))| (id, since)).collect()
 }
 
 /// Values that reads may no longer return, provided that each [has one dot](Writes::has_one_dot).

@@ -8,15 +8,13 @@ use starling_text::request::Options;
 #[derive(Debug, clap::Args)]
 pub(crate) struct QuorumArgs {
     /// How many replicas must have the write on disk: one, majority, all or a number. A number above
-    /// the number of replicas means all of them, with a warning
+    /// the number of replicas is refused
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
     w: Level,
-    /// Use a sloppy quorum, in which a hint stored on another node counts in place of an unreachable replica.
-    /// The default for increments, except with --w all
+    /// Use a sloppy quorum, in which a hint stored on another node counts in place of an unreachable replica
     #[arg(long)]
     sloppy: bool,
-    /// Use a strict quorum, in which only replicas of the key count. The default for all other writes, and
-    /// for increments with --w all
+    /// Use a strict quorum, in which only replicas of the key count. This is the default
     #[arg(long, conflicts_with = "sloppy")]
     strict: bool,
 }

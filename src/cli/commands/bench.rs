@@ -120,7 +120,6 @@ struct NodeCost {
 impl BenchArgs {
     pub(crate) fn run(self) -> CommandResult {
         let session = Session::connect(&self.connection)?;
-        session.warn_of_lowered_levels(self.r, self.w);
         let client = session.client();
         let mut load = self.load(client)?;
         if !self.no_preload {

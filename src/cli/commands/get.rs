@@ -37,8 +37,8 @@ Examples:
   # Read through n4, even if it cannot reach a majority
   starling get user:1 --r one --via n4 --lab ./lab
 
-  # Make sure that no later majority read returns anything older
-  starling get user:1 --atomic --json")]
+  # Print the values with their context, for a script
+  starling get user:1 --json")]
 pub(crate) struct GetArgs {
     /// Key to read
     #[arg(value_name = "KEY", allow_hyphen_values = true)]
@@ -49,9 +49,9 @@ pub(crate) struct GetArgs {
     /// How many replicas must reply: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
     r: Level,
-    /// Make sure that a majority of replicas has the result before returning it
-    #[arg(long)]
-    atomic: bool,
+    /// Whether a majority of replicas must have the result before it is returned [default: unless --r is below a majority]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    atomic: Option<bool>,
     /// If there are several values, print only the one with the newest timestamp
     #[arg(long)]
     latest: bool,

@@ -236,7 +236,6 @@ impl ImportArgs {
             summary
         } else {
             let session = Session::connect(&self.connection)?;
-            session.warn_of_lowered_levels(Level::Majority, self.w);
             let summary = importer.run(input, session.client(), &progress())?;
             output::line(&if self.json { to_line(&summary) } else { summary_text(&summary) });
             summary

@@ -14,23 +14,20 @@ use crate::requests::oneshot;
 /// Increment or decrement a counter
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Concurrent increments are never lost, even if they are made on different sides of a partition. Each side \
-needs one replica of the key, and a get returns the full sum once the partition heals. A key without a \
-value starts at 0.
+Concurrent increments are never lost. A key without a value starts at 0.
 
-Increments use a sloppy quorum by default: hints on other nodes count towards --w, so reads and backups \
-can miss a committed increment until its hints are delivered. With --strict or --w all, only replicas of \
-the key count. Use --strict for a counter that you delete or overwrite: otherwise the increments on the \
-small side of a partition are lost with it, even later ones.
+With --sloppy, hints on other nodes count towards --w, so both sides of a partition can count. Reads and \
+backups can then miss a committed increment until its hints are delivered, and a delete or overwrite on \
+the other side discards even later increments.
 
 An increment is never applied twice. If the coordinator fails before it replies, the outcome is `unknown`: \
 the increment may or may not have been applied.
 
-To reset a counter, subtract the value that you read. A delete, an import or a put with a context replaces \
+To reset a counter, subtract the value that you read. A set, an import or a delete without a context replaces \
 the whole counter, and discards concurrent increments.
 
 With --atomic or --ttl, the increment is linearizable and prints the new value. It needs a majority of the \
-replicas, and turns the key into a register, which accepts only atomic increments from then on.
+replicas, and turns the key into a register, on which all increments are atomic from then on.
 
 Examples:
   starling increment visits --lab ./lab
@@ -60,7 +57,7 @@ pub(crate) struct IncrementArgs {
 
 impl IncrementArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let options = Options { atomic: self.atomic, ttl: self.ttl, ..self.quorum.options() };
+        let options = Options { atomic: Some(self.atomic), ttl: self.ttl, ..self.quorum.options() };
         oneshot::run(&self.connection, self.shown, &self.name, Action::Increment(self.number), options)
     }
 }

@@ -116,9 +116,9 @@ struct GetArgs {
     /// How many replicas must reply: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
     r: Level,
-    /// Make sure that a majority of replicas has the result before returning it
-    #[arg(long)]
-    atomic: bool,
+    /// Whether a majority of replicas must have the result before it is returned [default: unless --r is below a majority]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    atomic: Option<bool>,
     #[command(flatten)]
     shown: OutputOptions,
     #[command(flatten)]

@@ -11,7 +11,7 @@ use starling_client::{AskError, Client, ConnectError, ReadError, UnknownOutcome,
 use starling_core::causality::Refusal;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::{Code, Level, MapEdit, Mutation, Outcome, Problem, Written};
+use starling_core::wire::client::{Code, MapEdit, Mutation, Outcome, Problem, Written};
 use starling_text::request::{Action, Operation, Options};
 
 use super::answer::Answer;
@@ -92,7 +92,6 @@ impl Session {
             Ok(client) => client,
             Err(problem) => return Answer::failed(operation, problem),
         };
-        self.warn_of_lowered_levels(operation.options.r, operation.options.w);
         let wait = self.wait_for_owners(&operation.options, is_interactive);
         let answer = match &self.interrupted {
             None => block_on(run(&client, operation, wait)),
@@ -114,27 +113,11 @@ impl Session {
                     .collect();
             }
         };
-        self.warn_of_lowered_levels(first.options.r, first.options.w);
         let wait = self.wait_for_owners(&first.options, is_interactive);
         let runs = operations.iter().map(|operation| run(&client, operation, wait));
         let answers = block_on(client.batch(runs));
         answers.iter().for_each(|answer| self.learn_names(answer, &client));
         answers
-    }
-
-    /// Nodes lower a numeric level to the number of replicas, which gives less than the user asked for.
-    pub(crate) fn warn_of_lowered_levels(&self, r: Level, w: Level) {
-        for (name, level) in [("r", r), ("w", w)] {
-            if let Level::Count(count) = level
-                && let replicas @ 1.. = self.client.owners("").len()
-                && usize::from(count) > replicas
-            {
-                let noun = if replicas == 1 { "replica" } else { "replicas" };
-                eprintln!(
-                    "warning: {name}={count} is lowered to {replicas}, because each key has only {replicas} {noun}"
-                );
-            }
-        }
     }
 
     fn wait_for_owners(&self, options: &Options, is_interactive: bool) -> Duration {
@@ -210,9 +193,7 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
             // fiftieth get should take the same path as the first.
             let mut get =
                 client.get(&operation.key).coordinated().r(options.r).wait_for_owners(wait_for_owners);
-            if options.atomic {
-                get = get.atomic();
-            }
+            get = get.atomic_if_set(options.atomic);
             if let Some(deadline) = options.deadline {
                 get = get.deadline(deadline);
             }
@@ -232,7 +213,7 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
             Answer::Updated(Update::increment(atomic_key(), *amount, options.ttl).await)
         }
         Action::Expire(ttl) => Answer::Updated(Update::expire(atomic_key(), *ttl).await),
-        Action::Set(value) => Answer::Written(set(client, operation, value, wait_for_owners).await),
+        Action::Set(value) => write(Mutation::plain(Some(value.clone()), None)).await,
         Action::Put(value) => write(put_or_delete(Some(value.clone()), options)).await,
         Action::Delete => write(put_or_delete(None, options)).await,
         Action::Increment(by) => write(Mutation::Increment { by: *by }).await,
@@ -240,47 +221,6 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
         Action::MapRemove { field } => write(map_edit(field, None, options)).await,
         Action::Explain => Answer::Explained(client.explain(&operation.key).await.map_err(ask_problem)),
         Action::List => Answer::Listed(KeyList::read(client, operation, wait_for_owners).await),
-    }
-}
-
-/// Runs a set, and reports its result like that of a put.
-async fn set(client: &Client, operation: &Operation, value: &Bytes, wait_for_owners: Duration) -> Written {
-    let options = &operation.options;
-    let mut set = client.set(&operation.key, value.clone()).w(options.w).wait_for_owners(wait_for_owners);
-    if options.sloppy == Some(true) {
-        set = set.sloppy();
-    }
-    if let Some(deadline) = options.deadline {
-        set = set.deadline(deadline);
-    }
-    if let Some(ttl) = options.ttl {
-        set = set.ttl(ttl);
-    }
-    let failed = |outcome, problem, dot, acks| Written {
-        outcome,
-        context: None,
-        dot,
-        siblings: 0,
-        acks,
-        hinted: Vec::new(),
-        problem: Some(problem),
-        found: None,
-    };
-    match set.await {
-        Ok(receipt) => Written {
-            outcome: Outcome::Committed,
-            context: receipt.context.token().cloned(),
-            dot: receipt.dot,
-            siblings: receipt.siblings,
-            acks: receipt.acks,
-            hinted: receipt.hinted,
-            problem: None,
-            found: None,
-        },
-        Err(WriteError::NotApplied { problem }) => failed(Outcome::NotApplied, problem, None, Vec::new()),
-        Err(WriteError::Unknown(unknown)) => {
-            failed(Outcome::Unknown, unknown.problem, unknown.dot, unknown.acks)
-        }
     }
 }
 
@@ -308,9 +248,11 @@ async fn write(
     write = match options.sloppy {
         _ if is_conditional => write,
         Some(true) => write.w(options.w).sloppy(),
-        Some(false) => write.w(options.w).strict(),
-        None => write.w(options.w),
+        Some(false) | None => write.w(options.w),
     };
+    if let Action::Set(_) = operation.action {
+        write = write.replacing_current();
+    }
     if let Some(deadline) = options.deadline {
         write = write.deadline(deadline);
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use futures_lite::future;
 use smallvec::SmallVec;
-use starling_core::causality::{Dot, Revision};
+use starling_core::causality::{ContextToken, Dot, Revision};
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Problem};
+use starling_core::wire::client::{Code, Level, Problem};
 
 use super::entry::AtomicEntry;
 use crate::error::UnknownOutcome;
@@ -28,8 +28,9 @@ pub(crate) type CallResult = Result<Finished, WriteError>;
 pub(crate) struct Finished {
     /// The key's revision afterwards.
     pub(crate) revision: Revision,
-    /// The write, unless the batch only read.
+    /// The write and its context, unless the batch only read, or a later call of the batch may have replaced the value.
     pub(crate) dot: Option<Dot>,
+    pub(crate) context: Option<ContextToken>,
     /// The replicas that accepted the write.
     pub(crate) acks: SmallVec<[NodeId; 3]>,
 }
@@ -55,12 +56,19 @@ enum Stage {
     Abandoned,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallOptions {
+    pub(crate) access: Access,
+    /// A majority, or more.
+    pub(crate) w: Level,
+    pub(crate) deadline: Moment,
+    pub(crate) wait_for_owners: Duration,
+}
+
 /// The queue's side of a call.
 pub(crate) struct Call {
     pub(crate) function: Function,
-    pub(crate) access: Access,
-    pub(crate) deadline: Moment,
-    pub(crate) wait_for_owners: Duration,
+    pub(crate) options: CallOptions,
     stage: Arc<Mutex<Stage>>,
     result: Sender<CallResult>,
 }
@@ -73,15 +81,10 @@ pub(crate) struct Caller {
 }
 
 impl Call {
-    pub(crate) fn new(
-        function: Function,
-        access: Access,
-        deadline: Moment,
-        wait_for_owners: Duration,
-    ) -> (Call, Caller) {
+    pub(crate) fn new(function: Function, options: CallOptions) -> (Call, Caller) {
         let (stage, (sender, receiver)) = (Arc::new(Mutex::new(Stage::Waiting)), async_channel::bounded(1));
-        let caller = Caller { deadline, stage: Arc::clone(&stage), result: receiver };
-        (Call { function, access, deadline, wait_for_owners, stage, result: sender }, caller)
+        let caller = Caller { deadline: options.deadline, stage: Arc::clone(&stage), result: receiver };
+        (Call { function, options, stage, result: sender }, caller)
     }
 
     pub(crate) fn is_abandoned(&self) -> bool {

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::Revision;
+use starling_core::causality::{Revision, number_in};
 use starling_core::time::WallTime;
+use starling_core::wire::client::{Code, Problem};
 
 use super::updater::Snapshot;
+use crate::error::WriteError;
 
 /// A key's value and expiry time, as seen by an [atomic update](crate::AtomicKey::update).
 ///
@@ -42,9 +44,24 @@ impl AtomicEntry {
 
     /// Applies the changes that a function made to a copy of this entry. The function may also have assigned
     /// a different entry to its argument, which must not hide the changes made earlier in the batch.
-    pub(crate) fn adopt(&mut self, draft: AtomicEntry) {
+    pub(crate) fn adopt(&mut self, draft: AtomicEntry) -> Result<(), WriteError> {
+        draft.check_siblings()?;
         self.is_changed |= draft.is_changed || draft.expires != self.expires || draft.value != self.value;
+        self.has_siblings &= !self.is_changed;
         (self.value, self.expires) = (draft.value, draft.expires);
+        Ok(())
+    }
+
+    /// Refuses a change that keeps the newest of the key's concurrent values, and so would drop the others.
+    #[doc(hidden)]
+    pub fn check_siblings(&self) -> Result<(), WriteError> {
+        if self.is_changed && self.has_siblings { Err(WriteError::concurrent_values()) } else { Ok(()) }
+    }
+
+    /// Returns whether the key has concurrent values besides [`value`](AtomicEntry::value), which is the newest.
+    #[must_use]
+    pub fn has_siblings(&self) -> bool {
+        self.has_siblings
     }
 
     /// Returns the value, or `None` if the key is absent or has expired.
@@ -85,10 +102,17 @@ impl AtomicEntry {
         self.is_changed = true;
     }
 
-    /// Deletes the value, along with its expiry time.
+    /// Replaces the value, its expiry time and any concurrent values.
+    pub fn overwrite(&mut self, value: impl Into<Bytes>, expires: Option<WallTime>) {
+        self.delete();
+        self.set(value);
+        self.set_expires(expires);
+    }
+
+    /// Deletes the value, along with its expiry time and any concurrent values.
     pub fn delete(&mut self) {
         self.is_changed |= self.value.take().is_some();
-        self.expires = None;
+        (self.expires, self.has_siblings) = (None, false);
     }
 
     /// Sets or removes the expiry time. A time that has already passed deletes the value. Does nothing if
@@ -105,5 +129,22 @@ impl AtomicEntry {
     /// Like [`set_expires`](AtomicEntry::set_expires), but counts from [now](AtomicEntry::now).
     pub fn set_ttl(&mut self, ttl: Option<Duration>) {
         self.set_expires(ttl.map(|ttl| self.now.plus(ttl)));
+    }
+
+    /// The function of an [increment](crate::AtomicKey::increment).
+    pub(crate) fn add(&mut self, amount: i64, ttl: Option<Duration>) -> Result<i64, WriteError> {
+        if self.has_siblings {
+            return Err(WriteError::concurrent_values());
+        }
+        let refusal = |why| WriteError::NotApplied { problem: Problem::new(Code::BadRequest, why) };
+        let number = self.value().map_or(Some(0), number_in);
+        let number = number.ok_or_else(|| refusal("the value is not a 64-bit integer"))?;
+        let sum =
+            number.checked_add(amount).ok_or_else(|| refusal("the sum does not fit in a 64-bit integer"))?;
+        self.set(sum.to_string());
+        if self.expires().is_none() {
+            self.set_ttl(ttl);
+        }
+        Ok(sum)
     }
 }

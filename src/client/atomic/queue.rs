@@ -14,16 +14,18 @@ use futures_lite::future::Boxed;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Mutation, Replace, Written};
 
-use super::call::{Access, Call, CallResult, Finished};
+use super::call::{Access, Call, CallOptions, CallResult, Finished, Function};
 use super::entry::AtomicEntry;
 use super::recent::RecentWrites;
 use super::updater::{Snapshot, Updater};
 use crate::cluster::Cluster;
 use crate::cluster::node_time::NodeTime;
-use crate::cluster::retry::is_retryable;
 use crate::error::WriteError;
 use crate::lock::lock;
-use crate::requests::put::Put;
+use crate::retry::is_retryable;
+use crate::write::outcome::final_response;
+use crate::write::plan::Plan;
+use crate::write::send::send;
 
 /// A batch is closed once its functions have run for this long, so that slow functions do not outlast a
 /// reservation or the deadlines of the calls before them.
@@ -50,8 +52,21 @@ impl Queues {
     }
 }
 
+/// Applies `function` to the key in one of its next batches.
+pub(crate) async fn call(
+    cluster: &Arc<Cluster>,
+    queues: &Arc<Queues>,
+    key: &Bytes,
+    function: Function,
+    options: CallOptions,
+) -> CallResult {
+    let (call, caller) = Call::new(function, options);
+    push(cluster, queues, key, call);
+    caller.result(&*cluster.platform).await
+}
+
 /// Queues a call, and starts the key's task if there is none.
-pub(crate) fn push(cluster: &Arc<Cluster>, queues: &Arc<Queues>, key: &Bytes, call: Call) {
+fn push(cluster: &Arc<Cluster>, queues: &Arc<Queues>, key: &Bytes, call: Call) {
     match lock(&queues.pending).entry(key.clone()) {
         Entry::Occupied(mut queue) => return queue.get_mut().push(call),
         Entry::Vacant(place) => place.insert(Vec::new()),
@@ -109,7 +124,7 @@ impl KeyTask {
     fn collect_calls(&mut self) -> bool {
         let now = self.cluster.now();
         loop {
-            self.calls.retain(|Queued { call, .. }| now < call.deadline && !call.is_abandoned());
+            self.calls.retain(|Queued { call, .. }| now < call.options.deadline && !call.is_abandoned());
             let mut queues = lock(&self.queues.pending);
             let new = queues.get_mut(&self.key).map(std::mem::take).unwrap_or_default();
             if new.is_empty() {
@@ -128,7 +143,7 @@ impl KeyTask {
     async fn run_batch(&mut self) {
         let time = self.cluster.time();
         let now = time.at(self.cluster.now());
-        let is_overwrite = self.calls[0].call.access == Access::Overwrite;
+        let is_overwrite = self.calls[0].call.options.access == Access::Overwrite;
         let mut entry = match self.updater.snapshot() {
             _ if is_overwrite => AtomicEntry::new(None, None, now),
             Some(snapshot) => AtomicEntry::of(snapshot, now),
@@ -146,10 +161,10 @@ impl KeyTask {
 
     /// Applies the first calls to `entry`, and returns how many of them make up the batch.
     fn apply_functions(&mut self, entry: &mut AtomicEntry) -> usize {
-        let until = self.cluster.now() + BATCH_TIME_MAX;
+        let (until, w) = (self.cluster.now() + BATCH_TIME_MAX, self.calls[0].call.options.w);
         let mut size = 0;
         for Queued { call, .. } in self.calls.iter_mut().take(self.batch_max) {
-            if (size > 0 && self.cluster.now() > until) || !call.join_batch() {
+            if (size > 0 && self.cluster.now() > until) || call.options.w != w || !call.join_batch() {
                 break;
             }
             (call.function)(entry);
@@ -159,7 +174,7 @@ impl KeyTask {
     }
 
     async fn write(&mut self, size: usize, request: Replace, time: NodeTime) {
-        let (sent, is_update) = (self.cluster.now(), self.calls[0].call.access == Access::Update);
+        let (sent, is_update) = (self.cluster.now(), self.calls[0].call.options.access == Access::Update);
         let is_unconfirmed = is_update && !self.calls[0].precedes_snapshot;
         match self.send(size, request, Some(time)).await {
             Ok(Some(written)) => {
@@ -199,7 +214,8 @@ impl KeyTask {
     }
 
     async fn fetch(&mut self) {
-        let size = self.calls.len();
+        let w = self.calls[0].call.options.w;
+        let size = self.calls.iter().take_while(|queued| queued.call.options.w == w).count();
         if let Err(error) = self.send(size, Replace::FETCH, None).await {
             self.finish(size, &Err(WriteError::NotApplied { problem: error.problem().clone() }));
         }
@@ -214,26 +230,26 @@ impl KeyTask {
         time: Option<NodeTime>,
     ) -> Result<Option<Written>, WriteError> {
         let (now, batch) = (self.cluster.now(), &self.calls.make_contiguous()[..size]);
-        let deadline = batch.iter().map(|queued| queued.call.deadline.since(now)).max();
-        let wait_for_owners = batch.iter().map(|queued| queued.call.wait_for_owners).max();
-        let put = Put::new(
-            crate::Client { cluster: Arc::clone(&self.cluster), atomic_queues: Arc::clone(&self.queues) },
-            self.key.clone(),
-            Mutation::Replace(request.clone()),
-        )
-        .on_busy_key(self.is_busy)
-        .deadline(deadline.unwrap_or_default())
-        .wait_for_owners(wait_for_owners.unwrap_or_default());
-        let put = if let Some(time) = time { put.computed_at(time) } else { put };
-        let response = put.final_response().await.inspect_err(|_| self.updater = Updater::default())?;
+        let deadline = batch.iter().map(|queued| queued.call.options.deadline.since(now)).max();
+        let wait_for_owners = batch.iter().map(|queued| queued.call.options.wait_for_owners).max();
+        let mut plan = Plan::new(&self.cluster, self.key.clone(), Mutation::Replace(request.clone()));
+        (plan.w, plan.computed_at, plan.is_key_busy) = (batch[0].call.options.w, time, self.is_busy);
+        plan.options.deadline = deadline.unwrap_or_default();
+        plan.options.wait_for_owners = wait_for_owners.unwrap_or_default();
+        let response = final_response(send(&self.cluster, plan).await)
+            .inspect_err(|_| self.updater = Updater::default())?;
         self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);
         Ok(self.updater.on_response(request, &response).then_some(response))
     }
 
     fn finish_successfully(&mut self, size: usize, written: Option<&Written>) {
         let snapshot = self.updater.snapshot().expect("every final response yields a snapshot");
-        let (dot, acks) = written.map(|written| (written.dot, written.acks[..].into())).unwrap_or_default();
-        self.finish(size, &Ok(Finished { revision: snapshot.revision, dot, acks }));
+        let acks = written.map(|written| written.acks[..].into()).unwrap_or_default();
+        let finished = Finished { revision: snapshot.revision, dot: None, context: None, acks };
+        let (dot, context) =
+            written.map(|written| (written.dot, written.context.clone())).unwrap_or_default();
+        self.finish(size.saturating_sub(1), &Ok(finished.clone()));
+        self.finish(size.min(1), &Ok(Finished { dot, context, ..finished }));
     }
 
     /// Makes the calls of a batch that had no effect wait for the next one.

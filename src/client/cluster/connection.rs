@@ -14,8 +14,8 @@ use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 use super::latency::{Distance, RequestKind, ResponseTimes, Responses};
 use super::replies::{AttemptReply, PendingRequests, Reply, ReplySender};
 use super::response_sizes::ResponseSizes;
-use super::retry::is_retryable;
 use crate::platform::{AnswerReceiver, Link, Platform, RequestSender};
+use crate::retry::is_retryable;
 
 /// An upper bound on the size of a request, excluding its key, value and context.
 const REQUEST_OVERHEAD_BYTES: usize = 256;

@@ -165,7 +165,7 @@ impl From<Failure> for ReadError {
 
 impl From<Failure> for AskError {
     fn from(failure: Failure) -> AskError {
-        if crate::cluster::retry::is_retryable(failure.problem.code) {
+        if crate::retry::is_retryable(failure.problem.code) {
             AskError::Unavailable(failure.problem)
         } else {
             AskError::Refused(failure.problem)

@@ -26,9 +26,6 @@ pub(crate) enum Effect {
     None,
     /// Any replica can deduplicate a retry.
     Write,
-    /// An [unpinned](starling_core::wire::client::Write::is_unpinned) write. The success of a first attempt is
-    /// *provisional*: it counts only if no other attempt may take effect.
-    UnpinnedWrite,
     /// Only the node that may have executed an attempt can deduplicate a retry.
     Increment,
 }

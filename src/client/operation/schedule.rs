@@ -10,8 +10,8 @@
 //!            within `patience`               final error or deadline: the overall outcome
 //! ```
 //!
-//! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins, unless it is
-//! [provisional](Effect::UnpinnedWrite). Hedging and failover only bring the next attempt forward.
+//! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins. Hedging and
+//! failover only bring the next attempt forward.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ use starling_core::wire::client::{Code, Problem};
 use super::outcome::Failure;
 use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
 use super::policy::{Effect, Policy, Target};
-use crate::cluster::retry;
 use crate::cluster::routing::Preference;
+use crate::retry;
 
 /// The driver's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,6 @@ pub(super) struct Schedule<'a> {
     /// The node and the start time of each attempt.
     pub(super) started: SmallVec<[(NodeId, Moment); 1]>,
     pub(super) failures: u32,
-    attempts_max: u32,
     /// When the next attempt starts; `None` if there will be no more.
     next_at: Option<Moment>,
     /// The node for the next attempt, if routing must not choose it.
@@ -52,14 +51,13 @@ pub(super) struct Schedule<'a> {
     wait_for_replicas_until: Option<Moment>,
     /// The attempts that nodes do not treat as retries.
     first_attempts: SmallVec<[u32; 1]>,
-    /// The retries that a node could not deduplicate. It cannot tell the operation's outcome, but has written nothing.
-    too_old: SmallVec<[u32; 1]>,
     /// Whether an error has ended the retries. Earlier attempts may still be in flight.
     is_final: bool,
-    /// See [`Failure`] for these three.
+    /// See [`Failure`] for these four.
     problem: Option<Problem>,
     unknown_because: Option<Problem>,
     time_refused_by: Option<NodeId>,
+    too_old_for: Option<NodeId>,
 }
 
 impl Schedule<'_> {
@@ -70,12 +68,11 @@ impl Schedule<'_> {
             attempts: Attempts::default(),
             started: SmallVec::new(),
             failures: 0,
-            attempts_max: policy.options.attempts.max(1),
             next_at: Some(now),
             next_node: policy.first_node,
             wait_for_replicas_until: None,
             first_attempts: SmallVec::new(),
-            too_old: SmallVec::new(),
+            too_old_for: None,
             is_final: false,
             problem: None,
             unknown_because: None,
@@ -88,7 +85,10 @@ impl Schedule<'_> {
             return Step::GiveUp;
         }
         let is_due = self.next_at.take_if(|at| now >= *at).is_some();
-        if is_due && self.attempts.count() < self.attempts_max && now < self.policy.last_start {
+        if is_due
+            && self.attempts.count() < self.policy.options.attempts.max(1)
+            && now < self.policy.last_start
+        {
             return Step::Send;
         }
         if self.next_at.is_none() && !self.attempts.any_pending() {
@@ -144,31 +144,14 @@ impl Schedule<'_> {
         }
     }
 
-    pub(super) fn is_provisional(&self, attempt: u32) -> bool {
-        self.policy.effect == Effect::UnpinnedWrite
-            && self.attempts.count() > 1
-            && self.first_attempts.contains(&attempt)
-    }
-
-    /// Whether an attempt other than this one may take effect.
-    pub(super) fn has_rival(&self, attempt: u32) -> bool {
-        self.attempts.in_doubt().iter().any(|other| *other != attempt && !self.too_old.contains(other))
-    }
-
-    /// The retries may be stuck, so another one goes to the node that has just responded, even if they were the last.
-    /// It pins the mark of the write.
-    pub(super) fn on_provisional_success(&mut self, attempt: u32, now: Moment) {
-        self.attempts.record(attempt, AttemptOutcome::Unknown);
-        self.attempts_max = self.attempts_max.max(self.attempts.count() + 1);
-        (self.next_at, self.next_node) = (Some(now), Some(self.node_of(attempt)));
-    }
-
     pub(super) fn on_failure(&mut self, failed: FailedAttempt, now: Moment, rng: &mut Rng) {
         let is_from_node = failed.is_from_node();
         let FailedAttempt { attempt, outcome, problem, is_wrong_time } = failed;
         self.failures += 1;
         self.attempts.record(attempt, outcome);
-        self.too_old.extend((problem.code == Code::OperationExpired).then_some(attempt));
+        if problem.code == Code::OperationExpired {
+            self.too_old_for = Some(self.node_of(attempt));
+        }
         if is_wrong_time {
             self.time_refused_by = Some(self.node_of(attempt));
         }
@@ -246,7 +229,7 @@ impl Schedule<'_> {
             unknown_because,
             attempts: self.attempts.count(),
             time_refused_by: self.time_refused_by,
-            too_old_for: self.too_old.last().map(|attempt| self.node_of(*attempt)),
+            too_old_for: self.too_old_for,
         }
     }
 }
@@ -311,15 +294,6 @@ mod tests {
             fail(&mut schedule, 1, outcome, Code::Timeout);
             assert_eq!((schedule.required_node(), schedule.begin(A, None, START)), (node, number));
         }
-    }
-
-    #[test]
-    fn provisional_success_is_confirmed_on_its_node_even_after_the_last_attempt() {
-        let mut schedule = started(Effect::UnpinnedWrite);
-        schedule.begin(B, None, START);
-        assert!(schedule.is_provisional(1) && schedule.has_rival(1) && !schedule.is_provisional(2));
-        schedule.on_provisional_success(1, START);
-        assert_eq!((schedule.step(START), schedule.required_node()), (Step::Send, Some(A)));
     }
 
     #[test]

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Refusal, Revision, number_in};
+use starling_core::causality::{Refusal, Revision};
 use starling_core::time::WallTime;
-use starling_core::wire::client::{Code, Problem};
+use starling_core::wire::client::{Level, Problem};
 
-use crate::atomic::call::{Access, Call, CallResult, Finished, Function};
+use crate::atomic::call::{Access, CallOptions, CallResult, Function};
 use crate::atomic::entry::AtomicEntry;
 use crate::atomic::queue;
 use crate::client::{Client, bytes_of};
@@ -98,8 +98,8 @@ impl AtomicKey {
     /// Concurrent calls for one key, through this client or its clones, are applied in order and share one
     /// Paxos round. If none of them changes the entry, nothing is written.
     ///
-    /// If the key has concurrent values, `function` sees the newest, and a change replaces them all. If the
-    /// key is a [counter](Client::increment), `function` sees the total, and a change replaces the counter.
+    /// If the key has concurrent values, `function` sees the newest. A change that would drop the others is refused,
+    /// unless it [deletes](AtomicEntry::delete) or [overwrites](AtomicEntry::overwrite) the key. If the key is a [counter](Client::increment), `function` sees the total, and a change replaces the counter.
     /// A [map](Client::map) is refused.
     ///
     /// # Errors
@@ -115,14 +115,11 @@ impl AtomicKey {
         let run = move |entry: &mut AtomicEntry| {
             let mut draft = entry.clone();
             let outcome = panic::catch_unwind(AssertUnwindSafe(|| function(&mut draft)));
-            if outcome.is_ok() {
-                entry.adopt(draft);
-            }
-            *lock(&result) = Some(outcome);
+            *lock(&result) = Some(outcome.map(|output| entry.adopt(draft).map(|()| output)));
         };
         self.call(Access::Update, Box::new(run)).await?;
         let outcome = lock(&last_result).take().expect("a call succeeds only after its function has run");
-        Ok(outcome.unwrap_or_else(|payload| panic::resume_unwind(payload)))
+        outcome.unwrap_or_else(|payload| panic::resume_unwind(payload))
     }
 
     /// Reads the value and its expiry time.
@@ -138,7 +135,9 @@ impl AtomicKey {
             return Err(ReadError::Refused(Problem::from(Refusal::IsAMap)));
         }
         let expires = reading.expiries().last().flatten();
-        Ok(AtomicEntry::new(reading.values().last().cloned(), expires, self.client.node_time()))
+        let mut entry = AtomicEntry::new(reading.values().last().cloned(), expires, self.client.node_time());
+        entry.has_siblings = reading.values().len() > 1;
+        Ok(entry)
     }
 
     /// Replaces the value and its TTL. This is faster than an [update](AtomicKey::update), because it does
@@ -146,8 +145,7 @@ impl AtomicKey {
     pub async fn set(&self, value: impl Into<Bytes>, ttl: Option<Duration>) -> Result<(), WriteError> {
         let value = value.into();
         let overwrite = move |entry: &mut AtomicEntry| {
-            entry.set(value.clone());
-            entry.set_ttl(ttl);
+            entry.overwrite(value.clone(), ttl.map(|ttl| entry.now().plus(ttl)))
         };
         self.call(Access::Overwrite, Box::new(overwrite)).await.map(drop)
     }
@@ -159,9 +157,9 @@ impl AtomicKey {
     /// # Errors
     ///
     /// If the value is not a 64-bit integer, or the sum would overflow, the error is
-    /// [`WriteError::NotApplied`] with [`Code::BadRequest`].
+    /// [`WriteError::NotApplied`] with [`Code::BadRequest`](crate::Code::BadRequest).
     pub async fn increment(&self, amount: i64, ttl: Option<Duration>) -> Result<i64, WriteError> {
-        self.update(move |entry| add(entry, amount, ttl)).await?
+        self.update(move |entry| entry.add(amount, ttl)).await?
     }
 
     /// Sets the TTL of the current value, or removes it if `ttl` is `None`. Returns `false` if the key has no
@@ -186,44 +184,14 @@ impl AtomicKey {
             .map(|finished| finished.revision)
     }
 
-    /// Like [`increment`](AtomicKey::increment), in place of a plain increment that a register has refused.
-    /// As on a plain key, it neither expires nor discards a value.
-    pub(crate) async fn increment_for_put(&self, amount: i64) -> Result<Finished, WriteError> {
-        let last_error = Arc::new(Mutex::new(None));
-        let error = Arc::clone(&last_error);
-        let refuse =
-            |why: &str| Some(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, why) });
-        let run = move |entry: &mut AtomicEntry| {
-            *lock(&error) = match () {
-                () if entry.expires().is_some() => refuse(&Refusal::ExpiringNumber.to_string()),
-                () if entry.has_siblings && !entry.is_changed => refuse(
-                    "the key has concurrent values: read it, and write back one value with the context from that read",
-                ),
-                () => add(entry, amount, None).err(),
-            };
-        };
-        let finished = self.call(Access::Update, Box::new(run)).await?;
-        lock(&last_error).take().map_or(Ok(finished), Err)
-    }
-
     async fn call(&self, access: Access, function: Function) -> CallResult {
-        let (call, caller) =
-            Call::new(function, access, self.client.cluster.now() + self.deadline, self.wait_for_owners);
-        queue::push(&self.client.cluster, &self.client.atomic_queues, &self.key, call);
-        caller.result(&*self.client.cluster.platform).await
+        let Client { cluster, atomic_queues } = &self.client;
+        let options = CallOptions {
+            access,
+            w: Level::Majority,
+            deadline: cluster.now() + self.deadline,
+            wait_for_owners: self.wait_for_owners,
+        };
+        queue::call(cluster, atomic_queues, &self.key, function, options).await
     }
-}
-
-/// The function of an [increment](AtomicKey::increment).
-pub(super) fn add(entry: &mut AtomicEntry, amount: i64, ttl: Option<Duration>) -> Result<i64, WriteError> {
-    let refusal = |why| WriteError::NotApplied { problem: Problem::new(Code::BadRequest, why) };
-    let number = entry.value().map_or(Some(0), number_in);
-    let number = number.ok_or_else(|| refusal("the value is not a 64-bit integer"))?;
-    let sum =
-        number.checked_add(amount).ok_or_else(|| refusal("the sum does not fit in a 64-bit integer"))?;
-    entry.set(sum.to_string());
-    if entry.expires().is_none() {
-        entry.set_ttl(ttl);
-    }
-    Ok(sum)
 }

@@ -11,7 +11,7 @@ use super::put::Put;
 use crate::client::{Client, bytes_of};
 use crate::error::WriteError;
 use crate::results::decided::Decided;
-use starling_core::causality::Condition;
+use starling_core::causality::{Condition, OperationId};
 use starling_core::wire::client::Mutation;
 
 /// A put or delete guarded by a [`Condition`](crate::Condition). Set any options, then await it.
@@ -48,29 +48,25 @@ impl Client {
         value: impl Into<Bytes>,
     ) -> ConditionalPut {
         let mutation = Mutation::PutIf { condition, value: value.into(), ttl: None };
-        ConditionalPut::new(self.write(bytes_of(key), mutation))
+        ConditionalPut(self.write(bytes_of(key), mutation))
     }
 
     /// Deletes a key only if `condition` holds. See [`put_if`](Client::put_if).
     pub fn delete_if(&self, key: impl AsRef<[u8]>, condition: Condition) -> ConditionalPut {
-        ConditionalPut::new(self.write(bytes_of(key), Mutation::DeleteIf { condition }))
+        ConditionalPut(self.write(bytes_of(key), Mutation::DeleteIf { condition }))
     }
 }
 
 impl ConditionalPut {
-    pub(crate) fn new(put: Put) -> ConditionalPut {
-        ConditionalPut(put)
-    }
-
     /// Sets the value's time to live; see [`Put::ttl`]. Once the value expires, the key counts as absent.
     pub fn ttl(self, ttl: Duration) -> ConditionalPut {
         ConditionalPut(self.0.ttl(ttl))
     }
 
-    /// See [`Put::repeating`].
+    /// See [`Put::idempotency_key`].
     #[doc(hidden)]
-    pub fn repeating(self, operation: crate::OperationId) -> ConditionalPut {
-        ConditionalPut(self.0.repeating(operation))
+    pub fn idempotency_key(self, operation: OperationId) -> ConditionalPut {
+        ConditionalPut(self.0.idempotency_key(operation))
     }
 
     /// Sets the time limit, including retries; see [`Put::deadline`].
@@ -93,10 +89,6 @@ impl ConditionalPut {
     pub async fn answer(self) -> Written {
         self.0.answer().await
     }
-
-    async fn run(self) -> Result<Decided, WriteError> {
-        self.0.decide().await
-    }
 }
 
 impl IntoFuture for ConditionalPut {
@@ -104,6 +96,6 @@ impl IntoFuture for ConditionalPut {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Box::pin(self.0.decide())
     }
 }

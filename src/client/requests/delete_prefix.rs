@@ -202,7 +202,7 @@ impl DeletePrefix {
         if reading.may_be_held_lease() {
             return Ok(KeyOutcome::Lease);
         }
-        let delete = self.client.delete(&key).after_read(&reading).w(self.w);
+        let delete = self.client.delete_with(reading.context()).replacing_current().w(self.w);
         delete.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
         Ok(KeyOutcome::Deleted)
     }

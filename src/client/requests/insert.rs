@@ -13,12 +13,12 @@ use super::batch;
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
-use crate::cluster::retry;
 use crate::cluster::routing::{self, Preference};
 use crate::operation::outcome::OperationOutcome;
 use crate::operation::topology_refresh::resynchronise;
 use crate::operation::{self, Interpretation, Operation, Policy, Target};
 use crate::options::CommonOptions;
+use crate::retry;
 
 /// Shorter than the usual deadline, since a timeout only means falling back to individual puts.
 const DEADLINE: Duration = Duration::from_secs(2);

@@ -94,7 +94,7 @@ pub(crate) async fn acquire(
     let holder =
         Bytes::from([holder, Lease::MARKER.as_bytes(), format!(" {nonce:016x}").as_bytes()].concat());
     let put = client.put_if(&name, Condition::Absent, holder.clone()).ttl(ttl);
-    let put = if let Some(operation) = operation { put.repeating(operation) } else { put };
+    let put = if let Some(operation) = operation { put.idempotency_key(operation) } else { put };
     let version = match put.await {
         Ok(Decided::Done(receipt)) => receipt.version().unwrap_or_default(),
         Ok(Decided::NotDone(found)) => return Ok(Acquired::Taken(found)),

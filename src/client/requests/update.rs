@@ -9,16 +9,15 @@
 //! If the key is a register (a key that has had a conditional write), the write succeeds only if the key has
 //! not changed since the read.
 
-use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use starling_core::wire::client::{Code, Mutation, Problem};
+use starling_core::time::WallTime;
+use starling_core::wire::client::{Code, Problem};
 
-use super::get::Get;
 use super::put::Put;
 use crate::client::{Client, bytes_of};
 use crate::error::{ReadError, Unmerged, UnmergedReason, UpdateError, WriteError};
-use crate::options::{ReadOptions, WriteOptions};
 use crate::results::decided::Decided;
 use crate::results::reading::Reading;
 use crate::results::receipt::Receipt;
@@ -79,7 +78,9 @@ impl Client {
     /// up to five in all. In those rounds `change` finds **its own earlier result** among the values, so it
     /// must be idempotent, like adding to a set. For a change that is not idempotent, such as appending to a
     /// list, use [`update_merging`](Client::update_merging). For counters, use
-    /// [`increment`](Client::increment).
+    /// [`increment`](Client::increment): an update of a counter is refused.
+    ///
+    /// The new value expires when the last of the old ones would have.
     ///
     /// On a key that has had a conditional write, a concurrent change makes the write fail instead of
     /// creating a sibling. The update then starts over with the new value, and keeps trying until the request
@@ -170,26 +171,20 @@ pub(crate) async fn run(
     change_can_repeat: bool,
     mut change: impl FnMut(Round<'_>) -> Edit,
 ) -> Result<Updated, UpdateError> {
-    let cluster = &client.cluster;
-    let deadlines = &cluster.options.deadlines;
-    let (read_options, write_options) = (ReadOptions::new(deadlines), WriteOptions::new(deadlines));
-    assert_eq!(read_options.common, write_options.common);
-    let read = || Get::new(Arc::clone(cluster), key.clone()).run();
-    let until = cluster.now() + write_options.common.deadline;
+    let until = client.cluster.now() + client.cluster.options.deadlines.request;
     let write = |reading: &Reading, edit: Edit| {
-        let value = match edit {
-            Edit::Put(value) => Some(value),
-            Edit::Delete | Edit::Keep => None,
+        let put = match edit {
+            Edit::Put(value) => client.put_with(reading.context(), value),
+            Edit::Delete | Edit::Keep => client.delete_with(reading.context()),
         };
-        let token = reading.context().token().cloned();
-        Put::new(client.clone(), key.clone(), Mutation::plain(value, token)).options(write_options).decide()
+        last_expiry(reading).into_iter().fold(put, Put::expires_at).decide()
     };
 
     // The receipt for this update's last committed write.
     let mut written: Option<Receipt> = None;
     let mut writes = 0;
     while writes < ROUNDS_MAX {
-        let reading = match read().await {
+        let reading = match client.get(&key).await {
             Ok(reading) => reading,
             Err(error) => return Err(FailedStep::Read(error).into_error(written)),
         };
@@ -200,8 +195,6 @@ pub(crate) async fn run(
             return Ok(Updated::Written(receipt.clone()));
         }
         let edit = change(Round { values: reading.values(), is_first: written.is_none() });
-        // The read found no record, so its context is empty. A delete without a context would remove values
-        // that were written since the read.
         let nothing_to_delete = edit == Edit::Delete && reading.context().has_seen_nothing();
         if edit == Edit::Keep || nothing_to_delete {
             return Ok(match written {
@@ -216,7 +209,7 @@ pub(crate) async fn run(
                 writes += 1;
             }
             // The key is a register and another writer got there first. Retry against its new value.
-            Ok(Decided::NotDone(_)) if change_can_repeat && cluster.now() < until => {}
+            Ok(Decided::NotDone(_)) if change_can_repeat && client.cluster.now() < until => {}
             Ok(Decided::NotDone(_)) => {
                 let message = "another client changed the key after it was read; retry the update";
                 let problem = Problem::new(Code::BadRequest, message);
@@ -224,7 +217,9 @@ pub(crate) async fn run(
             }
             // Concurrent writes have filled the key with siblings, which the next round merges.
             Err(WriteError::NotApplied { problem })
-                if problem.code == Code::TooManySiblings && change_can_repeat && cluster.now() < until => {}
+                if problem.code == Code::TooManySiblings
+                    && change_can_repeat
+                    && client.cluster.now() < until => {}
             Err(error) => return Err(FailedStep::Write(error).into_error(written)),
         }
     }
@@ -235,6 +230,12 @@ pub(crate) async fn run(
         }
         None => unreachable!("the rounds only run out after a write has committed"),
     }
+}
+
+/// When the last of the values expires. `None` if one of them never does.
+fn last_expiry(reading: &Reading) -> Option<SystemTime> {
+    let last = reading.expiries().collect::<Option<Vec<WallTime>>>()?.into_iter().max()?;
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(last.0))
 }
 
 /// The read or write that ended an update.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{OperationMark, VersionVector};
+use super::VersionVector;
 use crate::codec;
 use crate::rng::Rng;
 
@@ -77,15 +77,10 @@ impl Keyring<'_> {
         ContextToken::seal(context, key, self.signing_secret())
     }
 
-    /// Appends `marks` to a token that [`sign`](Keyring::sign) returned.
+    /// Like [`sign`](Keyring::sign), for a context with which nodes refuse to write.
     #[must_use]
-    pub fn add_marks(&self, token: ContextToken, marks: &[OperationMark]) -> ContextToken {
-        if marks.is_empty() {
-            return token;
-        }
-        let mut bytes = token.0.to_vec();
-        codec::encode_into(marks, &mut bytes);
-        ContextToken::signed(bytes, self.signing_secret())
+    pub fn sign_read_only(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
+        ContextToken::seal_as(READ_ONLY, context, key, self.signing_secret())
     }
 
     fn signing_secret(&self) -> &ClusterSecret {
@@ -102,11 +97,9 @@ impl Keyring<'_> {
 /// A causal context: opaque bytes that a client receives from a read and sends back with its next write to
 /// the same key.
 ///
-/// Layout, version 1: the version (1 byte), the secret's key id (1 byte), the xxh3-64 hash of the key (8
+/// Layout: whether it is writable or read-only (1 byte), the secret's key id (1 byte), the xxh3-64 hash of the key (8
 /// bytes, little-endian), the encoded version vector, and the first 16 bytes of a keyed BLAKE3 hash of
 /// everything before.
-///
-/// The token may continue with the encoded marks of uncommitted writes and a second such hash.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ContextToken(Bytes);
 
@@ -125,27 +118,24 @@ pub enum ContextError {
     Corrupt,
 }
 
-const VERSION: u8 = 1;
+const WRITABLE: u8 = 1;
+const READ_ONLY: u8 = 2;
 const HEADER: usize = 10;
 const TAG: usize = 16;
 
 impl ContextToken {
-    /// The maximum number of marks in a token. Tokens must fit into the headers that HTTP proxies accept.
-    #[doc(hidden)]
-    pub const MARKS_MAX: usize = 8;
-
     /// Signs a version vector for `key`.
     #[must_use]
     pub fn seal(context: &VersionVector, key: &[u8], secret: &ClusterSecret) -> ContextToken {
+        ContextToken::seal_as(WRITABLE, context, key, secret)
+    }
+
+    fn seal_as(kind: u8, context: &VersionVector, key: &[u8], secret: &ClusterSecret) -> ContextToken {
         let mut bytes = Vec::with_capacity(HEADER + 8 + 16 * context.len() + TAG);
-        bytes.push(VERSION);
+        bytes.push(kind);
         bytes.push(secret.key_id);
         bytes.extend_from_slice(&xxh3_64(key).to_le_bytes());
         codec::encode_into(context, &mut bytes);
-        ContextToken::signed(bytes, secret)
-    }
-
-    fn signed(mut bytes: Vec<u8>, secret: &ClusterSecret) -> ContextToken {
         let tag = tag(&bytes, secret);
         bytes.extend_from_slice(&tag);
         ContextToken(bytes.into())
@@ -154,7 +144,10 @@ impl ContextToken {
     /// Verifies the token for `key` and returns its version vector.
     pub fn open(&self, key: &[u8], secret: &ClusterSecret) -> Result<VersionVector, ContextError> {
         let bytes = &self.0;
-        if bytes.len() < HEADER + TAG || bytes[0] != VERSION || bytes[1] != secret.key_id {
+        if bytes.len() < HEADER + TAG
+            || ![WRITABLE, READ_ONLY].contains(&bytes[0])
+            || bytes[1] != secret.key_id
+        {
             return Err(ContextError::Corrupt);
         }
         let (body, seal) = bytes.split_at(bytes.len() - TAG);
@@ -176,30 +169,15 @@ impl ContextToken {
     /// node.
     #[must_use]
     pub fn peek(&self) -> Option<VersionVector> {
-        codec::decode(self.0.get(HEADER..self.marks_start().checked_sub(TAG)?)?).ok()
+        codec::decode(self.0.get(HEADER..self.0.len().checked_sub(TAG)?)?).ok()
     }
 
-    /// The marks of writes that the read saw, but that may not be on a majority of the replicas. A write with
-    /// this context needs them to replace the other attempts of those writes. Does not verify the MAC.
+    /// Whether this is the context of a counter. It covers whole partial sums, so a write with it would also discard the
+    /// increments that were added to them after the read. Does not verify the MAC.
     #[doc(hidden)]
     #[must_use]
-    pub fn marks(&self) -> Vec<OperationMark> {
-        let encoded = self.0.get(self.marks_start()..self.0.len().saturating_sub(TAG));
-        encoded.and_then(|encoded| codec::decode(encoded).ok()).unwrap_or_default()
-    }
-
-    /// A valid token for the same context, without the marks.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_marks(&self) -> ContextToken {
-        ContextToken(self.0.slice(..self.marks_start()))
-    }
-
-    /// Where the first MAC ends. The length of the token, if it has no marks or is malformed.
-    fn marks_start(&self) -> usize {
-        let entries = self.0.get(HEADER..).and_then(|rest| codec::decode_header::<u64>(rest).ok());
-        let entries = entries.map_or(u64::MAX, |(entries, _)| entries);
-        entries.saturating_mul(16).saturating_add((HEADER + 8 + TAG) as u64).min(self.0.len() as u64) as usize
+    pub fn is_read_only(&self) -> bool {
+        self.0.first() == Some(&READ_ONLY)
     }
 
     /// The opaque bytes.
@@ -230,7 +208,7 @@ fn tag(body: &[u8], secret: &ClusterSecret) -> [u8; TAG] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::{Dot, OperationId};
+    use crate::causality::Dot;
     use crate::id::Actor;
     use crate::time::Timestamp;
 
@@ -251,26 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_signed_and_can_be_split_off() {
+    fn read_only_context_cannot_be_made_writable() {
         let secret = ClusterSecret::draw(&mut Rng::from_number(1));
         let keyring = Keyring { bootstrap: &secret, configured: &[] };
-        let short = keyring.sign(&context(), b"k");
-        let marks = Vec::from_iter(
-            context().iter().map(|dot| OperationMark { operation: OperationId::from(7), dot }),
-        );
-        let long = keyring.add_marks(short.clone(), &marks);
-        assert_eq!((keyring.open(&long, b"k"), long.peek()), (Ok(context()), Some(context())));
-        assert_eq!((short.marks(), long.marks()), (Vec::new(), marks));
-        assert_eq!(long.without_marks(), short);
-        for at in 0..long.0.len() {
-            let mut bytes = long.0.to_vec();
-            bytes[at] ^= 1;
-            for broken in [ContextToken(bytes.into()), ContextToken(long.0.slice(..at))] {
-                assert_eq!(keyring.open(&broken, b"k").is_ok(), broken == short);
-                assert!(broken.marks().len() <= 2);
-                assert!(broken.0.starts_with(&broken.without_marks().0));
-            }
-        }
+        let token = keyring.sign_read_only(&context(), b"k");
+        assert!(token.is_read_only() && !keyring.sign(&context(), b"k").is_read_only());
+        assert_eq!((keyring.open(&token, b"k"), token.peek()), (Ok(context()), Some(context())));
+        let forged = ContextToken([&[WRITABLE], &token.0[1..]].concat().into());
+        assert_eq!(keyring.open(&forged, b"k"), Err(ContextError::Corrupt));
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::{
-    Applied, Change, ClusterSecret, ContextToken, Dot, MapTarget, MapWrite, OperationId, Operations, Pin,
-    Put, PutKind, Record, VersionVector,
+    Applied, Change, ClusterSecret, ContextToken, Dot, MapTarget, MapWrite, OperationId, Operations, Put,
+    PutKind, Record, VersionVector,
 };
 use crate::codec;
 use crate::consensus::Ballot;
@@ -103,6 +103,13 @@ fn register_with_late_increment() -> Record {
     register.merged(&apply([adding(dot(1, 1_000), 5), adding(dot(1, 1_200), 2)]))
 }
 
+/// The put as a retry that has announced itself.
+fn retry(put: Put) -> Put {
+    let mut base = Record::default();
+    base.announce(put.operation);
+    Put { base: Some(base), ..put }
+}
+
 #[test]
 fn records() {
     let siblings = [
@@ -148,9 +155,14 @@ fn records() {
             "A retry by actor 2 has pinned its mark, and a put at 100 s has pushed that mark out of the window while\n\
              its value is alive. Since format 12; see `record/encoding.rs`.",
             apply([
-                Put { pin: Pin::Required, ..put(&[], dot(2, 1_200), Some("tea"), 1) },
+                retry(put(&[], dot(2, 1_200), Some("tea"), 1)),
                 put(&[], dot(1, 100_000), Some("milk"), 100),
             ]),
+        ),
+        (
+            "record-announced",
+            "A retry has pinned its operation on a replica that has no attempt of it. Since format 14.",
+            retry(put(&[], dot(2, 1_200), Some("tea"), 1)).base.unwrap(),
         ),
         (
             "record-late-increments",

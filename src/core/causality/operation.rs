@@ -8,9 +8,11 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Dot;
 use super::short_list::ShortList;
+use crate::codec;
 use crate::config::CLOCK_SKEW_MAX;
 use crate::time::WallTime;
 
@@ -21,8 +23,7 @@ pub const OPERATION_LIFETIME: Duration = Duration::from_secs(60);
 /// future would push the others out of a record's window, and one from the past would not fit into it.
 pub const START_ERROR_MAX: Duration = Duration::from_secs(10);
 
-/// The maximum number of operations that a record remembers. Exactly-once semantics are guaranteed only for
-/// this many of a key's most recent operations.
+/// The maximum number of operations that a record remembers. The retry of an older one is refused.
 pub const OPERATIONS_MAX: usize = 64;
 
 /// Identifies a client's operation across all its attempts.
@@ -40,6 +41,26 @@ pub struct OperationId {
     pub started: WallTime,
     /// 64 random bits.
     pub nonce: u64,
+}
+
+/// The half of a keyed operation's nonce that depends on the request. The other half identifies the idempotency key.
+const REQUEST_BITS: u64 = u32::MAX as u64;
+
+impl OperationId {
+    /// The operation of one request that has this id as its idempotency key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_request(self, request: &impl Serialize) -> OperationId {
+        let key = xxh3_64(&self.nonce.to_le_bytes());
+        let request = xxh3_64_with_seed(&codec::encode(request), self.nonce);
+        OperationId { nonce: key & !REQUEST_BITS | request & REQUEST_BITS, ..self }
+    }
+
+    /// Whether both are [operations](OperationId::of_request) of one idempotency key, but of different requests.
+    pub(super) fn reuses_key_of(self, other: OperationId) -> bool {
+        planted!(ReusedKeysUnnoticed => return false);
+        self != other && self.started == other.started && (self.nonce ^ other.nonce) & !REQUEST_BITS == 0
+    }
 }
 
 impl From<OperationId> for u128 {

@@ -42,7 +42,7 @@ pub use refusal::Refusal;
 use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
 use retained::RetainedMarks;
-pub use retained::{PINS_MAX, Pin};
+pub use retained::{Announcement, PINS_MAX};
 pub use revision::{Expected, Revision};
 use size::Size;
 pub use summary::{IndexState, RecordSummary};
@@ -74,12 +74,12 @@ pub use summary::{IndexState, RecordSummary};
 /// * in any order, merging supersedes at least the values that plain version vectors would supersede;
 /// * replicas converge if they keep exchanging records until nothing changes.
 ///
-/// A client's context rarely carries marks. Suppose a put's context covers a write that the replica has not yet
+/// A client's context carries no marks. Suppose a put's context covers a write that the replica has not yet
 /// merged. If the replica applied the put, it would learn that the write is superseded, but not which
 /// operation the write belongs to. A retry of that operation has a different dot, so the replica would keep
 /// the retry's value. Until the missing mark arrived, a read could return the overwritten value next to the
 /// new one. To prevent this, such a put is refused as [`Behind`](Refusal::Behind) until its coordinator has
-/// read from a majority. That finds the marks of committed writes; the others come with the context.
+/// read from a majority. That finds the marks, because the client's read has stored them on a majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "DecodedParts")]
 pub struct Record {
@@ -120,7 +120,11 @@ pub enum Change {
         own: Actor,
         /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
+        /// Whether a read waits for the change, so that a disk which accepts only deletes must accept it too.
+        is_write_back: bool,
     },
+    /// A retry's announcement.
+    Announce(Announcement),
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
     /// replicas agreed, unless it only releases pins.
     Compact(Compact),
@@ -249,6 +253,7 @@ impl Record {
         let current = || stored.cloned().unwrap_or_default();
         match change {
             Change::Put(put) => Record::apply_put(put, stored),
+            Change::Announce(announcement) => Record::apply_announcement(announcement, stored),
             Change::Merge { record, own, age, .. } => {
                 if age.predates_gc(stored) {
                     return Applied::Refused(Refusal::Collected);
@@ -284,10 +289,10 @@ impl Record {
         Record { parts: Arc::new(Parts { epoch, ..Parts::default() }) }
     }
 
-    /// Whether the record covers no writes and has promised no ballot.
+    /// Whether the record covers no writes, has promised no ballot, and has pinned no operation.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.context().is_empty() && !self.has_ballots()
+        self.context().is_empty() && !self.has_ballots() && self.pins() == 0
     }
 
     /// Whether `witness` covers writes by `actor` that this record is missing. Only this node writes as
@@ -302,7 +307,6 @@ impl Record {
         let parts = Arc::make_mut(&mut self.parts);
         parts.siblings.put(&put.context, Sibling { dot: put.dot, value: put.value().cloned() });
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
-        put.usable_marks().for_each(|mark| parts.operations.insert(*mark));
         parts.settle_marks();
         let expiry = put.expires().map(|at| Expiry { dot: put.dot, at });
         planted!(ExpiryInherited if expiry.is_none() => let expiry = planted::inherit_expiry(parts, put.dot));

@@ -44,7 +44,7 @@ pub enum Level {
     Majority,
     /// Every replica.
     All,
-    /// A fixed number of replicas, clamped to the range from one to all of them.
+    /// A fixed number of replicas. A node refuses more than the key has.
     Count(u8),
 }
 
@@ -56,7 +56,20 @@ impl Level {
             Level::One => 1,
             Level::Majority => replicas / 2 + 1,
             Level::All => replicas,
+            // While the number of replicas changes, the smaller set of a joint quorum may have too few.
             Level::Count(count) => usize::from(count).clamp(1, replicas.max(1)),
+        }
+    }
+
+    /// This level, or a majority if that is more.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_least_majority(self, replicas: usize) -> Level {
+        match self {
+            // A number remains a number, so that a node refuses it if the key has fewer replicas than the caller knows.
+            Level::Count(count @ 2..) => Level::Count(count.max(Level::Majority.of(replicas) as u8)),
+            Level::All => self,
+            Level::One | Level::Majority | Level::Count(_) => Level::Majority,
         }
     }
 }
@@ -140,17 +153,17 @@ pub struct Read {
     /// How many replicas must reply.
     pub r: Level,
     /// Whether a majority must hold the result before it is returned, so that no later majority read returns
-    /// an older value.
-    pub atomic: bool,
-    /// Asks only for the context with which to delete the key. An absent key then has one too, and a register has none.
+    /// an older value. By default it must, unless `r` is below a majority.
+    pub atomic: Option<bool>,
+    /// Asks only for the context with which to overwrite or delete the key. An absent key then has one too, and a register has none.
     pub context_only: bool,
 }
 
 impl Read {
-    /// A read that is not atomic.
+    /// A read with the default options.
     #[must_use]
     pub fn new(key: Bytes, r: Level) -> Read {
-        Read { key, r, atomic: false, context_only: false }
+        Read { key, r, atomic: None, context_only: false }
     }
 }
 
@@ -290,15 +303,6 @@ pub struct Written {
     /// means that the failure is final, so no attempt of the operation can succeed. *Not applied* means only
     /// that this attempt failed.
     pub found: Option<Box<ReadAnswer>>,
-}
-
-impl Written {
-    /// Whether this attempt of an increment was logged, and then removed by a concurrent delete or overwrite. A
-    /// retry is safe. But reads may have counted the attempt, so if no retry commits, the outcome is unknown.
-    #[must_use]
-    pub fn is_withdrawal(&self) -> bool {
-        self.outcome == Outcome::NotApplied && self.dot.is_some()
-    }
 }
 
 /// The response to a read.

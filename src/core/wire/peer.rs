@@ -75,8 +75,7 @@ pub enum PeerMessage {
         /// The whole merged record rather than a delta, so that a replica's context never covers a write it
         /// has not merged.
         record: Record,
-        /// The attempt that waits for the acknowledgement, if it has an idempotency key and no pin.
-        attempt: Option<KeyedAttempt>,
+        purpose: Purpose,
     },
     /// The record is merged and durable.
     Stored {
@@ -104,8 +103,8 @@ pub enum PeerMessage {
         known: Option<RecordHash>,
         /// Whether an `Equal` must include the replica's node time.
         wants_time: bool,
-        /// The attempt that reads, if this is the read before a write with an idempotency key.
-        attempt: Option<KeyedAttempt>,
+        /// The attempt that reads, if it may not be the first of its write.
+        attempt: Option<Repetition>,
     },
     /// Reply to `Fetch`.
     Fetched {
@@ -190,6 +189,27 @@ pub enum PeerMessage {
     SlowDisk,
 }
 
+/// Why a record is sent to a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// The acknowledgement counts towards the quorum of a write.
+    Write,
+    /// It counts towards the quorum of a read, or of a ballot without a new value. A disk that accepts only deletes
+    /// accepts these too, or it could not be listed, backed up or emptied.
+    WriteBack,
+    /// Read repair, or the delivery of a hint. It counts towards no quorum.
+    Copy,
+}
+
+/// An attempt that must look for other attempts of its write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Repetition {
+    /// There is another one, so the replica [pins](Record::announce) the operation before it replies.
+    Certain(OperationId),
+    /// The replica does so only if it has seen another one.
+    Possible(KeyedAttempt),
+}
+
 /// An attempt of a write with an idempotency key. Attempts on one coordinator count as the same, because they find
 /// each other's marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -252,7 +272,7 @@ pub struct Hello {
     pub version: String,
 }
 
-/// Why a replica refused a request. Nothing was changed.
+/// Why a replica refused a request. Nothing was changed, except where noted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerRefusal {
     /// The replica has a different ring. Carries the replica's membership entries for the members that
@@ -270,11 +290,13 @@ pub enum PeerRefusal {
     /// rereads or drops it.
     Collected,
     /// The replica has lost data in the slot and is rebuilding it from the other replicas. Until it finishes
-    /// it does not count towards read quorums, and at first it refuses writes too.
+    /// it counts towards no quorum. Except at first, it still merges the records that it gets.
     Rebuilding,
-    /// Another attempt of the same [keyed write](KeyedAttempt) may exist, so the replica acknowledges only a pinned
-    /// record. Unlike with the other refusals, it does merge the record.
-    Contested,
+    /// The replica has pinned these operations, and the record has their marks without a pin. It has merged the
+    /// record, but acknowledges it only with those pins.
+    Unpinned(Vec<OperationId>),
+    /// The record has no room to pin another operation.
+    TooManyPins,
 }
 
 #[cfg(test)]

@@ -25,8 +25,10 @@ pub enum Reason {
     KeyIsAMap,
     /// The key is a register, which accepts no such write.
     KeyIsARegister,
-    /// The key is a counter, and the write's context does not cover all of its partial sums.
+    /// The key is a counter, and the write's context cannot replace it.
     KeyIsACounter,
+    /// An earlier, different write to the key had the same idempotency key.
+    ReusedIdempotencyKey,
     /// Some of the key's replicas are reachable, but too few for the consistency level.
     LevelTooHigh {
         /// Lists the reachable and unreachable replicas.
@@ -85,6 +87,16 @@ impl Problem {
         let problem = Problem::partitioned(replicas);
         Problem::new(self.code, format!("{problem}: {what} needs a majority at any consistency level"))
     }
+
+    /// Qualifies that advice for a write whose coordinator has not read the key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unless_a_register(mut self) -> Problem {
+        if let Some(Reason::LevelTooHigh { .. }) = self.reason.as_deref() {
+            self.message += " (unless the key is a CAS register)";
+        }
+        self
+    }
 }
 
 impl From<Refusal> for Problem {
@@ -105,7 +117,8 @@ impl From<Refusal> for Problem {
             Refusal::Forgotten | Refusal::TooManyPins => problem(Code::OperationExpired),
             Refusal::Register => problem(Code::BadRequest).because(Reason::KeyIsARegister),
             Refusal::IsAMap => problem(Code::BadRequest).because(Reason::KeyIsAMap),
-            Refusal::UnseenCounter => problem(Code::BadRequest).because(Reason::KeyIsACounter),
+            Refusal::Counter => problem(Code::BadRequest).because(Reason::KeyIsACounter),
+            Refusal::ReusedKey => problem(Code::BadRequest).because(Reason::ReusedIdempotencyKey),
             Refusal::NotAMap | Refusal::NotANumber | Refusal::ExpiringNumber | Refusal::CounterOverflow => {
                 problem(Code::BadRequest)
             }

@@ -18,7 +18,7 @@ use super::gossip::{Body, Gossip};
 use super::history::HistoryQuery;
 use super::insert::{InsertMessage, Insertion};
 use super::keys::{KeyRange, KeysMessage};
-use super::peer::{Hello, KeyedAttempt, PeerMessage, PeerRefusal};
+use super::peer::{Hello, KeyedAttempt, PeerMessage, PeerRefusal, Purpose, Repetition};
 use super::ring::RingMessage;
 use crate::causality::{
     Condition, ContextToken, Dot, Expected, FieldTag, Item, OperationId, Record, RecordHash, Revision,
@@ -52,11 +52,6 @@ fn context() -> Option<ContextToken> {
     Some(Bytes::from("context").into())
 }
 
-/// A context with an empty version vector, followed by marks.
-fn marked_context() -> Option<ContextToken> {
-    Some(Bytes::from([&[0; 34][..], b"marks"].concat()).into())
-}
-
 fn name() -> Name {
     Name::new("n1").unwrap()
 }
@@ -67,7 +62,16 @@ fn problem() -> Problem {
 
 fn write(mutation: Mutation) -> Request {
     let (operation, w) = (OPERATION, Level::Count(3));
-    Request::Write(Write { key: key(), mutation, operation, attempt: 2, w, sloppy: true, sent: None })
+    Request::Write(Write {
+        key: key(),
+        mutation,
+        operation,
+        is_keyed: true,
+        attempt: 2,
+        w,
+        sloppy: true,
+        sent: None,
+    })
 }
 
 fn writes() -> Vec<(&'static str, Request)> {
@@ -83,17 +87,12 @@ fn writes() -> Vec<(&'static str, Request)> {
     let item = Item { field: Some("field".into()), value: "value".into(), expires: Some(WallTime(9)) };
     vec![
         ("put", write(put(context()))),
-        ("put-with-marks", write(put(marked_context()))),
-        ("put-with-marks-ttl-and-time", timed(put(marked_context()).with_ttl(TTL))),
-        ("delete-once-with-marks", write(delete(marked_context()).at_most_once())),
         ("blind-put", write(put(None))),
         ("put-with-ttl", write(put(context()).with_ttl(TTL))),
         ("put-with-ttl-and-time", timed(put(context()).with_ttl(TTL))),
         ("overwrite-with-time", timed(Mutation::Replace(overwrite.clone()))),
         ("delete", write(delete(context()))),
         ("blind-delete", write(delete(None))),
-        ("put-once-with-ttl", write(put(context()).at_most_once().with_ttl(TTL))),
-        ("blind-delete-once", write(delete(None).at_most_once())),
         ("increment", write(Mutation::Increment { by: -7 })),
         ("put-if-absent", write(put_if(Condition::Absent, None))),
         ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), TTL))),
@@ -102,13 +101,7 @@ fn writes() -> Vec<(&'static str, Request)> {
             "map-put",
             timed(Mutation::from(MapEdit::field("field".into(), Some("value".into()))).with_ttl(TTL)),
         ),
-        (
-            "map-remove-once",
-            write(
-                Mutation::from(MapEdit::field("field".into(), None).with_context(marked_context()))
-                    .at_most_once(),
-            ),
-        ),
+        ("map-remove", write(MapEdit::field("field".into(), None).with_context(context()).into())),
         ("map-load", write(MapEdit::whole(vec![item], context()).into())),
         ("fetch-state", write(Mutation::Replace(Replace::FETCH))),
         ("probe", write(Mutation::Replace(Replace::PROBE))),
@@ -123,7 +116,7 @@ fn writes() -> Vec<(&'static str, Request)> {
 
 /// The requests that a node may forward to another.
 fn forwarded_requests() -> Vec<(&'static str, Request)> {
-    let read = Request::Read(Read { atomic: true, ..Read::new(key(), Level::All) });
+    let read = Request::Read(Read { atomic: Some(true), ..Read::new(key(), Level::All) });
     let context = Request::Read(Read { context_only: true, ..Read::new(key(), Level::Majority) });
     [writes(), vec![("read", read), ("read-context", context), ("explain", Request::Explain { key: key() })]]
         .concat()
@@ -227,11 +220,8 @@ fn forwarded_answers() -> Vec<(&'static str, Answer)> {
         ("condition-failed-several-expiring", written(Some(read(soon, &[later, None])))),
         ("replace-refused", written(Some(ReadAnswer { revision: Some(revision()), ..read(soon, &[]) }))),
         ("read", Answer::Read(read(None, &[]))),
-        ("read-with-marks", Answer::Read(ReadAnswer { context: marked_context(), ..read(None, &[]) })),
-        (
-            "read-expiring-with-marks",
-            Answer::Read(ReadAnswer { context: marked_context(), ..read(soon, &[]) }),
-        ),
+        ("read-with-marks", Answer::Read(ReadAnswer { context: context(), ..read(None, &[]) })),
+        ("read-expiring-with-marks", Answer::Read(ReadAnswer { context: context(), ..read(soon, &[]) })),
         ("read-map", Answer::Read(ReadAnswer { fields: fields.clone(), ..read(None, &[]) })),
         ("read-expiring-map", Answer::Read(ReadAnswer { fields, ..read(soon, &[]) })),
         ("read-expiring", Answer::Read(read(soon, &[]))),
@@ -353,7 +343,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
                 actor: DOT.actor,
                 key: key(),
                 record: record(),
-                attempt: Some(KeyedAttempt { operation: OPERATION, coordinator: DOT.actor }),
+                purpose: Purpose::WriteBack,
             },
         ),
         ("stored", PeerMessage::Stored { request, entry: DOT.at, progress, time: None }),
@@ -368,7 +358,10 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
                 digest,
                 key: key(),
                 known: Some(hash),
-                attempt: None,
+                attempt: Some(Repetition::Possible(KeyedAttempt {
+                    operation: OPERATION,
+                    coordinator: DOT.actor,
+                })),
                 wants_time: false,
             },
         ),
@@ -405,7 +398,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
             }),
         ),
         ("slow-disk", PeerMessage::SlowDisk),
-        ("contested", PeerMessage::Refused { request, reason: PeerRefusal::Contested }),
+        ("unpinned", PeerMessage::Refused { request, reason: PeerRefusal::Unpinned(vec![OPERATION]) }),
         ("insert", PeerMessage::Insert(InsertMessage::Probe { request, keys: vec![(digest, key())] })),
     ];
     let forward =
@@ -479,7 +472,6 @@ fn large_values_share_their_frame() {
     let value = Some(Bytes::from(vec![7; 100_000]));
     for mutation in [
         Mutation::plain(value.clone(), None),
-        Mutation::plain(value.clone(), None).at_most_once(),
         Mutation::conditional(value.clone(), Condition::Absent),
         Mutation::Replace(Replace::overwrite(value.clone(), None)),
         MapEdit::field(key(), value.clone()).into(),
@@ -488,12 +480,4 @@ fn large_values_share_their_frame() {
         let decoded: Mutation = codec::sharing(&frame, codec::decode_message).unwrap();
         assert!(frame.as_ptr_range().contains(&decoded.value().unwrap().as_ptr()));
     }
-}
-
-#[test]
-fn ttl_of_a_delete_has_no_effect() {
-    let Request::Write(delete) = write(Mutation::Once { value: None, context: None, ttl: TTL }) else {
-        panic!()
-    };
-    assert_eq!(delete.expires(), None);
 }

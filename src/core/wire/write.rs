@@ -17,14 +17,16 @@ pub struct Write {
     pub mutation: Mutation,
     /// Identifies the operation across retries.
     pub operation: OperationId,
+    /// Whether `operation` comes from an idempotency key. Another client may then have sent the write before, so its
+    /// attempts start at 2.
+    pub is_keyed: bool,
     /// The attempt number, starting at 1. Except for a conditional write, it stays at 1 as long as every earlier
     /// attempt was *not applied*. Once an attempt of an increment may have been applied, all retries must go to
     /// the same node, because only that node can deduplicate them.
     pub attempt: u32,
     /// How many replicas must store the write durably.
     pub w: Level,
-    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for. A node simply
-    /// follows this flag; it is the client that makes increments sloppy by default.
+    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for.
     pub sloppy: bool,
     /// The client's estimate of node time when it sent this attempt, so that the node can refuse a write that
     /// [depends](Write::depends_on_time) on a wrong estimate. Other writes do not carry it.
@@ -35,35 +37,31 @@ impl Write {
     /// How errors refer to a write with an idempotency key.
     pub const KEYED: &str = "a write with an idempotency key";
 
+    /// How errors refer to a write that Paxos decides.
+    pub const CONDITIONAL: &str = "a conditional write or atomic update";
+
     /// How errors refer to a delete of whatever the key holds.
     pub const WHOLE_DELETE: &str = "a delete without a context";
 
-    /// Whether the sender has made an earlier attempt that may take effect. A write with an idempotency key starts
-    /// at attempt 2, because another client may have sent it before.
+    /// Whether the sender has made an earlier attempt that may take effect.
     #[must_use]
     pub fn is_retry(&self) -> bool {
-        self.attempt > 1 + u32::from(self.mutation.has_idempotency_key())
+        self.attempt > 1 + u32::from(self.is_keyed)
     }
 
-    /// Whether this attempt's commit counts only while no retry may take effect. A first attempt pins no mark, so a
-    /// retry that is stranded on a replica could bring the value back after it is deleted.
+    /// Whether the write belongs on the key's first replica even if the key does not seem busy. Until it has had a
+    /// conflict, an ordinary atomic update does not.
     #[must_use]
-    pub fn is_unpinned(&self) -> bool {
-        planted!(LateFirstReplyCounts => return false);
-        self.attempt == 1
-            && self.w != Level::One
-            && !self.mutation.is_conditional()
-            && !self.mutation.is_increment()
+    pub fn needs_first_replica(&self) -> bool {
+        let is_contended = |replace: &Replace| !replace.reserve.is_zero() || self.is_keyed;
+        self.mutation.as_replace().map_or(self.mutation.is_conditional(), is_contended)
     }
 
     /// Describes the write if it reads a majority first, whatever its consistency level.
     #[must_use]
     pub fn why_it_reads(&self) -> Option<&'static str> {
-        match () {
-            () if self.mutation.has_idempotency_key() => Some(Write::KEYED),
-            () if self.mutation.is_blind_delete() => Some(Write::WHOLE_DELETE),
-            () => (self.attempt > 1 && !self.mutation.is_increment()).then_some("a retry"),
-        }
+        let what = if self.is_keyed { Write::KEYED } else { "a retry" };
+        (self.attempt > 1 && !self.mutation.is_increment()).then_some(what)
     }
 
     /// Whether a wrong estimate of node time could make the value disappear early. An atomic update deletes a
@@ -96,8 +94,8 @@ pub enum Mutation {
         context: Option<ContextToken>,
         ttl: Option<Duration>,
     },
-    /// Deletes the values that the context covers. Without a context, the delete is *blind*: the coordinator of each
-    /// attempt reads the key, and deletes what it finds.
+    /// Deletes the values that the context covers. Without a context it deletes nothing, so to delete a whole
+    /// key, the client reads one first.
     Delete { context: Option<ContextToken> },
     /// Adds to a counter.
     Increment { by: i64 },
@@ -112,14 +110,6 @@ pub enum Mutation {
     DeleteIf { condition: Condition },
     /// One step of an atomic update.
     Replace(Replace),
-    /// A put, or a delete if `value` is `None`, whose operation id is an idempotency key. If the record may
-    /// have forgotten an earlier attempt, nothing changes and the outcome is *unknown*.
-    Once {
-        #[serde(deserialize_with = "SharedBytes::optional")]
-        value: Option<Bytes>,
-        context: Option<ContextToken>,
-        ttl: Option<Duration>,
-    },
     /// Edits a map.
     Map(Box<MapEdit>),
 }
@@ -136,8 +126,6 @@ pub struct MapEdit {
     /// Otherwise the client library reads the context before the first attempt.
     pub is_exact: bool,
     pub ttl: Option<Duration>,
-    /// See [`Mutation::Once`].
-    pub at_most_once: bool,
 }
 
 impl MapEdit {
@@ -145,7 +133,7 @@ impl MapEdit {
     #[must_use]
     pub fn field(name: Bytes, value: Option<Bytes>) -> MapEdit {
         let target = MapTarget::Field(name);
-        MapEdit { target, value, context: None, is_exact: false, ttl: None, at_most_once: false }
+        MapEdit { target, value, context: None, is_exact: false, ttl: None }
     }
 
     /// Replaces all values that `context` covers with `items`.
@@ -223,13 +211,6 @@ impl Replace {
         Replace { expected: Expected::Repeatable(revision), ..self }
     }
 
-    /// The number of a client's first attempt. A repeatable request is always a retry, because another client
-    /// may have sent it before.
-    #[must_use]
-    pub fn first_attempt(&self) -> u32 {
-        if matches!(self.expected, Expected::Repeatable(_) | Expected::AlreadyApplied) { 2 } else { 1 }
-    }
-
     #[must_use]
     pub fn is_fetch(&self) -> bool {
         self.expected == Expected::Nothing
@@ -255,34 +236,13 @@ impl Mutation {
         }
     }
 
-    /// Gives a put, delete or map edit the semantics of [`Mutation::Once`]. Other mutations are never applied
-    /// twice anyway.
-    #[must_use]
-    pub fn at_most_once(self) -> Mutation {
-        match self {
-            Mutation::Put { value, context, ttl } => Mutation::Once { value: Some(value), context, ttl },
-            Mutation::Delete { context } => Mutation::Once { value: None, context, ttl: None },
-            Mutation::Map(edit) => MapEdit { at_most_once: true, ..*edit }.into(),
-            other => other,
-        }
-    }
-
-    /// Whether the mutation has the semantics of [`Mutation::Once`].
-    #[must_use]
-    pub fn has_idempotency_key(&self) -> bool {
-        matches!(self, Mutation::Once { .. }) || self.as_map_edit().is_some_and(|edit| edit.at_most_once)
-    }
-
     /// Sets the value's time to live. Affects only puts.
     #[must_use]
     pub fn with_ttl(mut self, new_ttl: Option<Duration>) -> Mutation {
         match &mut self {
-            Mutation::Put { ttl, .. }
-            | Mutation::PutIf { ttl, .. }
-            | Mutation::Once { value: Some(_), ttl, .. } => *ttl = new_ttl,
+            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl = new_ttl,
             Mutation::Map(edit) => edit.ttl = new_ttl.filter(|_| edit.value.is_some()),
-            Mutation::Once { value: None, .. }
-            | Mutation::Delete { .. }
+            Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
             | Mutation::Replace(_) => {}
@@ -295,7 +255,6 @@ impl Mutation {
         match self {
             Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => Some(value),
             Mutation::Replace(replace) => replace.value.as_ref(),
-            Mutation::Once { value, .. } => value.as_ref(),
             Mutation::Map(edit) => edit.value.as_ref(),
             Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
         }
@@ -304,9 +263,7 @@ impl Mutation {
     #[must_use]
     pub fn context(&self) -> Option<&ContextToken> {
         match self {
-            Mutation::Put { context, .. } | Mutation::Delete { context } | Mutation::Once { context, .. } => {
-                context.as_ref()
-            }
+            Mutation::Put { context, .. } | Mutation::Delete { context } => context.as_ref(),
             Mutation::Map(edit) => edit.context.as_ref(),
             Mutation::Increment { .. }
             | Mutation::PutIf { .. }
@@ -318,7 +275,7 @@ impl Mutation {
     /// Replaces the context, if the mutation can have one.
     pub fn set_context(&mut self, token: ContextToken) {
         match self {
-            Mutation::Put { context, .. } | Mutation::Delete { context } | Mutation::Once { context, .. } => {
+            Mutation::Put { context, .. } | Mutation::Delete { context } => {
                 *context = Some(token);
             }
             Mutation::Map(edit) => edit.context = Some(token),
@@ -332,7 +289,7 @@ impl Mutation {
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
         match self {
-            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } | Mutation::Once { ttl, .. } => *ttl,
+            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl,
             Mutation::Map(edit) => edit.ttl,
             Mutation::Delete { .. }
             | Mutation::Increment { .. }
@@ -348,7 +305,6 @@ impl Mutation {
             Mutation::Put { .. }
             | Mutation::Delete { .. }
             | Mutation::Increment { .. }
-            | Mutation::Once { .. }
             | Mutation::Map(_) => false,
         }
     }
@@ -369,7 +325,6 @@ impl Mutation {
             Mutation::Put { .. }
             | Mutation::Delete { .. }
             | Mutation::Increment { .. }
-            | Mutation::Once { .. }
             | Mutation::Map(_) => None,
         }
     }
@@ -398,25 +353,10 @@ impl Mutation {
         self.as_replace().is_some_and(|replace| replace.expected == Expected::Anything)
     }
 
-    /// Whether the write belongs on the key's first replica even if the key does not seem busy. Until it has had a
-    /// conflict, an ordinary atomic update does not.
-    #[must_use]
-    pub fn needs_first_replica(&self) -> bool {
-        self.as_replace().map_or(self.is_conditional(), |replace| {
-            !replace.reserve.is_zero() || replace.first_attempt() > 1
-        })
-    }
-
     /// Whether the write bypasses throttling and admission control. Lease renewals are compare-and-sets, and
     /// must not queue behind other writes.
     #[must_use]
     pub fn is_urgent(&self) -> bool {
         matches!(self, Mutation::PutIf { .. } | Mutation::DeleteIf { .. })
-    }
-
-    /// Whether this is a delete without a context.
-    #[must_use]
-    pub fn is_blind_delete(&self) -> bool {
-        matches!(self, Mutation::Delete { context: None } | Mutation::Once { value: None, context: None, .. })
     }
 }

@@ -38,10 +38,10 @@ impl KeyRequest<'_> {
         let ttl = self.query.parsed("ttl", starling_text::parse_ttl_or_never)?.filter(|_| is_bare);
         let ttl = ttl.ok_or_else(|| HttpError::bad_request(usage))?;
         let has_value = match self.operation {
-            Some(operation) => self.atomic().set_ttl_once(operation, ttl).await?,
-            None => self.atomic().set_ttl(ttl).await?,
+            Some(operation) => self.atomic().set_ttl_once(operation, ttl).await,
+            None => self.atomic().set_ttl(ttl).await,
         };
-        match has_value {
+        match has_value.map_err(conflict_if_bad)? {
             true => Ok(json(StatusCode::OK, &serde_json::json!({"outcome": "committed"}))),
             false => Err(not_found()),
         }

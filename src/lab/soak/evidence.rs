@@ -119,9 +119,6 @@ struct OperationLine {
     /// Whether the context was invalid, so that the write must be rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     must_be_refused: bool,
-    /// Whether the client library read the context of a delete. A delete without this or `shown` is blind.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    reads_first: bool,
     level: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     atomic: bool,
@@ -276,12 +273,11 @@ impl OperationLine {
         };
         line.asks = match &operation.action {
             Action::Write { id, deletes, basis, w, sloppy } => {
-                (line.sloppy, line.reads_first) = (*sloppy, *basis == Basis::CurrentValues);
-                line.write = Some(id.0);
+                (line.sloppy, line.write) = (*sloppy, Some(id.0));
                 line.level = show_level(*w);
                 line.shown = match basis {
                     Basis::Shown(shown) => Some(shown.iter().map(|id| id.0).collect()),
-                    Basis::CurrentValues | Basis::Blind => None,
+                    Basis::CurrentValues => None,
                     Basis::Nothing => {
                         line.must_be_refused = true;
                         None
@@ -329,8 +325,7 @@ impl OperationLine {
                 basis: match self.shown {
                     None if self.must_be_refused => Basis::Nothing,
                     Some(shown) => Basis::Shown(shown.into_iter().map(WriteId).collect()),
-                    None if self.reads_first => Basis::CurrentValues,
-                    None => Basis::Blind,
+                    None => Basis::CurrentValues,
                 },
                 w: level?,
                 sloppy: self.sloppy,
@@ -423,7 +418,6 @@ mod tests {
             write(4, false, Basis::Nothing, Ending::NotApplied),
             (Action::Read { r: Level::Count(2), atomic: true }, Ending::Answered(seen)),
             (Action::Read { r: Level::One, atomic: false }, Ending::Unavailable),
-            write(5, true, Basis::Blind, Ending::Unknown),
         ];
         let operation = |(at, (action, ending)): (u64, (Action, Ending))| Operation {
             client: at as u32,

@@ -100,7 +100,7 @@ fn asked(action: &Action) -> String {
             let basis = match basis {
                 Basis::Shown(shown) if shown.is_empty() => "in place of nothing".to_owned(),
                 Basis::Shown(shown) => format!("in place of {}", ids(shown)),
-                Basis::CurrentValues | Basis::Blind => "in place of the current values".to_owned(),
+                Basis::CurrentValues => "in place of the current values".to_owned(),
                 Basis::Nothing => "with an invalid context".to_owned(),
             };
             format!("{verb} {id} {basis}, w={}{}", show_level(*w), if *sloppy { ", sloppy" } else { "" })

@@ -95,7 +95,12 @@ impl Translator {
             }
             Action::Get | Action::Delete | Action::MapGet | Action::Explain | Action::List => {}
         }
-        let flags = [(*atomic, "atomic"), (*sloppy == Some(true), "sloppy"), (*reverse, "reverse")];
+        let flags = [
+            (*atomic == Some(true), "atomic"),
+            (*atomic == Some(false), "atomic=false"),
+            (*sloppy == Some(true), "sloppy"),
+            (*reverse, "reverse"),
+        ];
         words.extend(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()));
         words.extend([("r", r), ("w", w)].into_iter().filter_map(|(name, level)| match level {
             Level::Majority => None,

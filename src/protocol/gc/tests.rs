@@ -226,7 +226,12 @@ impl ReplicaGroup {
     }
 
     fn store(&mut self, at: usize, key: &Bytes, record: &Record) {
-        let change = Change::Merge { record: record.clone(), own: Actor(0), age: RecordAge::default() };
+        let change = Change::Merge {
+            is_write_back: false,
+            record: record.clone(),
+            own: Actor(0),
+            age: RecordAge::default(),
+        };
         let slot = Slot::of_key(key);
         let reply = self.execute(at, DiskRequest::Update { slot, key: key.clone(), change });
         if let DiskReply::Applied { applied: Applied::Changed { record, .. }, .. } = reply {
@@ -567,6 +572,7 @@ fn long_context_loses_the_entries_of_former_actors() {
     assert_eq!((compacted.values(), compacted.epoch()), (record.values(), GcEpoch(1)));
     // A record that was read before the round is refused; one that was read after it is merged.
     let merge = |read| Change::Merge {
+        is_write_back: false,
         record: record.clone(),
         own: Actor(0),
         age: RecordAge { read: GcEpoch(read), committed: GcEpoch(1) },

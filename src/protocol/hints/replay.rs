@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
 use starling_core::id::{Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::peer::{PeerMessage, Purpose};
 
 use super::env::HintsEnv;
 use super::store::{self, Delivery, HintKey};
@@ -165,7 +165,7 @@ fn send(replica: NodeId, request: RequestId, hint_key: &HintKey, record: &Record
         actor: env.node.actor,
         key: hint_key.1.clone(),
         record: record.clone(),
-        attempt: None,
+        purpose: Purpose::Copy,
     };
     env.node.send(replica, message);
 }

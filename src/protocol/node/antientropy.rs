@@ -80,7 +80,8 @@ impl Node {
                     }
                     let slot = Slot::of_key(&key);
                     let age = RecordAge { read: epoch, committed: self.gc_table.newest(slot).committed };
-                    let change = Change::Merge { record, own: self.writes.dots.actor(), age };
+                    let change =
+                        Change::Merge { record, own: self.writes.dots.actor(), age, is_write_back: false };
                     let request = DiskRequest::Update { slot, key, change };
                     self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);
                 }

@@ -7,19 +7,20 @@ use starling_core::ring::version::RingVersion;
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
 use starling_core::wire::history::HistoryReply;
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
 use crate::antientropy::Token;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::hints::{replay, scan, store};
 use crate::membership::PersistToken;
-use crate::output::{Notice, Output};
+use crate::output::{Notice, Output, Suspension};
 use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, offers};
 use crate::replication::reads::direct_read;
-use crate::replication::replica;
-use crate::storage::op::{DiskReply, Stored};
+use crate::replication::replica::{self, ReadResult};
+use crate::slots::table::SlotStatus;
+use crate::storage::op::DiskReply;
 use crate::{recovery, ring_change};
 
 impl Node {
@@ -41,19 +42,12 @@ impl Node {
                         self.steady.on_logged(self.steady_ring(), lsn);
                     }
                 }
-                self.on_applied(now, purpose, lsn, applied, out);
+                self.on_applied(now, purpose, slot, lsn, applied, out);
             }
-            DiskReply::Read { ticket, lsn, stored } => match self.disk_tracker.take_purpose(ticket) {
-                Some(DiskPurpose::OwnRead(request, slot)) => {
-                    self.on_local_read(now, request, slot, lsn, stored, out);
-                }
-                Some(DiskPurpose::Fetch { from, request, slot }) => {
-                    if let Some((_, mut env)) = self.replication(now, out) {
-                        replica::on_read(from, request, slot, lsn, stored, &mut env);
-                    }
-                }
-                Some(_) | None => {}
-            },
+            DiskReply::Read { ticket, lsn, stored } => {
+                let purpose = self.disk_tracker.take_purpose(ticket);
+                self.on_read(now, purpose, lsn, replica::result_of_read(stored), out);
+            }
             DiskReply::ReadHash { ticket, lsn, found } => {
                 if let Some(DiskPurpose::DirectRead(pending)) = self.disk_tracker.take_purpose(ticket)
                     && let Some((_, mut env)) = self.replication(now, out)
@@ -181,6 +175,7 @@ impl Node {
         &mut self,
         now: Now,
         purpose: Option<DiskPurpose>,
+        slot: Slot,
         lsn: Lsn,
         applied: Applied,
         out: &mut Vec<Output>,
@@ -192,7 +187,10 @@ impl Node {
                 | Applied::Changed { amnesia: true, .. }
         );
         if is_amnesia {
-            self.writes.dots.doubt();
+            let is_routine = self
+                .replication(now, out)
+                .is_some_and(|(_, env)| env.node.slots.may_have_dropped_records(slot, env.node.id));
+            self.writes.dots.doubt(if is_routine { Suspension::Routine } else { Suspension::LostWrite });
         }
         match purpose {
             Some(DiskPurpose::Operation(request)) => {
@@ -202,13 +200,22 @@ impl Node {
                     self.wait_for_sync(now, lsn, SyncWaiter::OwnWrite(request), out);
                 }
             }
-            Some(DiskPurpose::Replicate { from, request, actor, slot, partial_sum }) => {
+            Some(DiskPurpose::Replicate(pending)) => {
                 if let Some((_, mut env)) = self.replication(now, out) {
-                    replica::on_replicated(from, request, (actor, slot, partial_sum), lsn, applied, &mut env);
+                    replica::on_replicated(pending, lsn, applied, &mut env);
                 }
             }
+            // A retry's read also pins its operation.
+            Some(DiskPurpose::OwnRead(..) | DiskPurpose::Fetch { .. }) => {
+                self.on_read(now, purpose, lsn, replica::result_of_announcement(applied), out);
+            }
             Some(DiskPurpose::Insert { number, place }) => {
-                if let Some((lsn, waiter)) = self.writes.insert_acks.on_merged(number, place, lsn, &applied) {
+                let is_readable = self
+                    .replication(now, out)
+                    .is_some_and(|(_, env)| env.node.slots.statuses.status(slot) == SlotStatus::Readable);
+                if let Some((lsn, waiter)) =
+                    self.writes.insert_acks.on_merged(number, place, lsn, &applied, is_readable)
+                {
                     self.wait_for_sync(now, lsn, waiter, out);
                 }
             }
@@ -226,6 +233,27 @@ impl Node {
         }
     }
 
+    fn on_read(
+        &mut self,
+        now: Now,
+        purpose: Option<DiskPurpose>,
+        lsn: Lsn,
+        read: ReadResult,
+        out: &mut Vec<Output>,
+    ) {
+        match purpose {
+            Some(DiskPurpose::OwnRead(request, slot)) => {
+                self.on_local_read(now, request, slot, lsn, read, out)
+            }
+            Some(DiskPurpose::Fetch { from, request, slot }) => {
+                if let Some((_, mut env)) = self.replication(now, out) {
+                    replica::on_read(from, request, slot, lsn, read, &mut env);
+                }
+            }
+            Some(_) | None => {}
+        }
+    }
+
     /// Handles a local read made by an operation that this node coordinates.
     fn on_local_read(
         &mut self,
@@ -233,15 +261,13 @@ impl Node {
         request: RequestId,
         slot: Slot,
         lsn: Lsn,
-        stored: Stored,
+        read: ReadResult,
         out: &mut Vec<Output>,
     ) {
-        let record = match stored {
-            Stored::Absent => None,
-            Stored::Present(record) => Some(record),
-            Stored::Lost => {
-                let event = Event::Refused { from: self.id(), reason: PeerRefusal::Lost };
-                return self.notify_operation(now, request, event, out);
+        let record = match read {
+            Ok(record) => record,
+            Err(reason) => {
+                return self.notify_operation(now, request, Event::Refused { from: self.id(), reason }, out);
             }
         };
         if let Some((_, env)) = self.replication(now, out) {

@@ -169,7 +169,16 @@ impl Node {
         env.node.out.push(Output::Notice(Notice::DeletesExpired(key.clone(), operation)));
         let mutation = Mutation::Delete { context: Some(env.keyring.sign(context, &key)) };
         // The other replicas get the tombstone too, but the delete must not depend on them.
-        let write = Write { key, mutation, operation, attempt: 1, w: Level::One, sloppy: false, sent: None };
+        let write = Write {
+            key,
+            mutation,
+            operation,
+            is_keyed: false,
+            attempt: 1,
+            w: Level::One,
+            sloppy: false,
+            sent: None,
+        };
         coordinator.start(Origin::Local, Request::Write(write), REQUEST_TIMEOUT, &mut env);
     }
 

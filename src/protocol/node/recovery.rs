@@ -4,7 +4,7 @@ use starling_core::time::Now;
 
 use super::Node;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::output::Output;
+use crate::output::{Output, Suspension};
 use crate::recovery::{Effect, Event, Recovery, RecoveryEnv, slots_to_rebuild};
 use crate::storage::op::{DiskRequest, MetaKey};
 
@@ -53,7 +53,7 @@ impl Node {
                     planted!(ActorKept => continue);
                     // An actor that is not durable yet has issued no dots.
                     if self.writes.dots.has_issued() {
-                        self.replace_actor(out);
+                        self.replace_actor(Suspension::Routine, out);
                     }
                 }
                 Effect::SaveSlots(table) => {

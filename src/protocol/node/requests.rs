@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId, SessionId};
+use starling_core::ring::slot::Slot;
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
 use starling_core::wire::client::{Answer, Code, Problem, Request};
-use starling_core::wire::digest_read::Equal;
+use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
 use starling_core::wire::gossip::Body;
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::keys::KeysMessage;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::{Node, RunState};
-use crate::disk_tracker::{EqualReply, Reply};
+use crate::disk_tracker::{EqualReply, PendingReplicate, Reply};
 use crate::hints::replay;
 use crate::hints::store::is_replay;
-use crate::local_node::RecordAtEpoch;
 use crate::output::{Destination, Output};
 use crate::replication::coordinator::Coordinator;
 use crate::replication::env::{Origin, ReplicationEnv};
@@ -24,7 +24,6 @@ use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, watch};
 use crate::replication::reads::direct_read;
 use crate::replication::replica;
-use crate::replication::retries::pins;
 
 impl Node {
     pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage, out: &mut Vec<Output>) {
@@ -52,23 +51,25 @@ impl Node {
                     self.notify_removed_node(from, out);
                 }
             }
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt } => {
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose } => {
                 self.counts.replicated += 1;
                 self.antientropy.budget_mut().on_requests(now.monotonic, 1);
                 self.serve(now, (from, request), out, |_, env| {
-                    let record = RecordAtEpoch { record, epoch };
-                    let request = pins::unless_contested(from, request, attempt, &record.record, env);
-                    replica::on_replicate(from, request, digest, actor, &key, record, env);
+                    let pending =
+                        PendingReplicate { from, request, actor, slot: Slot::of_key(&key), purpose, record };
+                    replica::on_replicate(pending, digest, &key, epoch, env);
                 })
             }
             PeerMessage::Fetch { request, digest, key, known, wants_time, attempt } => {
                 self.counts.fetched += 1;
                 self.antientropy.budget_mut().on_requests(now.monotonic, 1);
-                if let Some(attempt) = attempt {
-                    self.writes.keyed_reads.add(attempt, now.monotonic);
-                }
-                self.serve(now, (from, request), out, |_, env| {
-                    replica::on_fetch(from, request, digest, &key, known, wants_time, env)
+                self.serve(now, (from, request), out, |_, env| match known {
+                    Some(known) => replica::on_digest_read(
+                        from,
+                        FetchUnlessEqual { request, digest, key, known, wants_time },
+                        env,
+                    ),
+                    None => replica::on_fetch(from, request, digest, &key, attempt, env),
                 })
             }
             PeerMessage::Forward { request, deadline_ms, ask: operation } => {

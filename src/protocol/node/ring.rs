@@ -13,7 +13,7 @@ use starling_core::wire::ring_request::RingRequest;
 use super::{Node, RunState};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::hints::comparison;
-use crate::output::{Notice, Output};
+use crate::output::{Notice, Output, Suspension};
 use crate::recovery::Event;
 use crate::replication::ranges::offers;
 use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
@@ -82,7 +82,7 @@ impl Node {
             && self.synchronisation.is_gaining()
             && self.writes.dots.has_issued()
         {
-            self.replace_actor(out);
+            self.replace_actor(Suspension::Routine, out);
         }
         let retired: Vec<NodeId> = self.ring().iter().flat_map(|ring| ring.retired()).collect();
         self.with_membership(now, out, |membership, effects| {

@@ -18,7 +18,7 @@ use starling_core::wire::client::{
 };
 use starling_core::wire::gc::GcState;
 use starling_core::wire::gossip::{Body, Gossip, MemberUpdate};
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
 
 use super::*;
 use crate::output::Destination;
@@ -159,7 +159,8 @@ impl Harness {
         let key = Bytes::from_static(b"k");
         let digest = self.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
         let (request, epoch, actor) = (RequestId(5), GcEpoch(0), Actor(9));
-        let message = PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None };
+        let message =
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose: Purpose::Write };
         Input::Peer { from: PEER, message }
     }
 
@@ -173,6 +174,7 @@ fn put(nonce: u64) -> Request {
         key: Bytes::from_static(b"k"),
         mutation: Mutation::plain(Some(Bytes::from_static(b"v")), None),
         operation: OperationId { started: WALL, nonce },
+        is_keyed: false,
         attempt: 1,
         w: Level::Majority,
         sloppy: false,
@@ -272,7 +274,7 @@ fn put_commits_in_cluster_of_one_when_log_is_synced() {
     assert_eq!(harness.request(put(1)), []);
     assert_eq!(harness.execute(), []);
     assert_eq!(outcome(&harness.sync()), Outcome::Committed);
-    let read = Read { atomic: true, ..Read::new(Bytes::from_static(b"k"), Level::Majority) };
+    let read = Read { atomic: Some(true), ..Read::new(Bytes::from_static(b"k"), Level::Majority) };
     harness.request(Request::Read(read));
     assert!(matches!(
         &harness.run_disk()[..],
@@ -337,7 +339,7 @@ fn actor_is_replaced_when_wall_clock_jumps_back() {
     harness.now.wall = WallTime(WALL.0 - 60_000);
     let request = put(2);
     let out = harness.request(request.clone());
-    assert!(out.contains(&Output::Notice(Notice::Amnesia)));
+    assert!(out.contains(&Output::Notice(Notice::NewActor(Suspension::ClockJump))));
     assert_eq!(outcome(&out[..1]), Outcome::NotApplied);
     assert_ne!(harness.node.actor(), actor);
     harness.execute();
@@ -363,10 +365,10 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     let Applied::Changed { record, .. } = Record::apply(&change, None) else { unreachable!() };
     harness.handle(harness.replicate(record.clone()));
     let out = harness.run_disk();
-    assert!(out.contains(&Output::Notice(Notice::Amnesia)));
+    assert!(out.contains(&Output::Notice(Notice::NewActor(Suspension::LostWrite))));
     assert_ne!(harness.node.actor(), actor);
     harness.handle(harness.replicate(record));
-    assert!(!harness.run_disk().contains(&Output::Notice(Notice::Amnesia)));
+    assert!(!harness.run_disk().contains(&Output::Notice(Notice::NewActor(Suspension::LostWrite))));
     assert!(sends_anything(&harness.handle(fetch(0))));
 }
 

@@ -17,6 +17,7 @@ pub(super) fn shown(
     replies: Vec<NodeId>,
     env: &ReplicationEnv<'_>,
 ) -> ReadAnswer {
+    let context = record.map(|record| context_to_show(record, key, env));
     let expiring = record.filter(|record| record.has_expiry());
     let record = record.map(|record| record.shown_at(env.node.node_time()));
     let record = record.as_ref();
@@ -32,13 +33,21 @@ pub(super) fn shown(
         available: true,
         values,
         deleted: record.is_some_and(Record::is_tombstone),
-        context: record.map(|record| env.keyring.sign(record.context(), key)),
+        context,
         replies,
         problem: None,
         expires,
         others_expire,
         revision: None,
         fields: record.map(|record| record.field_tags().to_vec()).unwrap_or_default(),
+    }
+}
+
+/// The context that goes with a record's values.
+fn context_to_show(record: &Record, key: &[u8], env: &ReplicationEnv<'_>) -> ContextToken {
+    match record.is_counter() {
+        true => env.keyring.sign_read_only(record.context(), key),
+        false => env.keyring.sign(record.context(), key),
     }
 }
 
@@ -84,24 +93,24 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
 /// The number of values after the write `dot`, and the context for the client's next write.
 pub(super) fn state_of_key(
     write: &Write,
-    record: &Record,
+    stored: &Record,
     dot: Dot,
     env: &ReplicationEnv<'_>,
 ) -> (u32, Option<ContextToken>) {
+    let record = &stored.shown_at(env.node.node_time());
     // Count equal values once, as a get does. The client must not be told of a conflict when a get would
     // return a single value.
     let others = count_other_values(record, dot);
     let siblings = others.map_or_else(|| record.values().len().max(1), |others| others + 1) as u32;
     // Return the record's context only if there is no other value. If there are other values, the context
-    // covers them although this client has not read them, and the client's next write would erase them. The
-    // response to an increment never includes the record's context, because the client has not seen the sum.
-    let is_only_value = others == Some(0) && !write.mutation.is_increment();
+    // covers them although this client has not read them, and the client's next write would erase them. Nor has
+    // it seen the total of a counter.
+    let is_only_value = others == Some(0) && !stored.is_counter() && !write.mutation.is_increment();
     planted!(ContextOfSiblings => let is_only_value = true);
     if is_only_value {
         (siblings, Some(env.keyring.sign(record.context(), &write.key)))
     } else {
-        // The record has the context's marks now.
-        (siblings, write.mutation.context().map(|token| token.without_marks()))
+        (siblings, write.mutation.context().cloned())
     }
 }
 

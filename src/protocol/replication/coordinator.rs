@@ -26,7 +26,7 @@ use super::reads::local_read::LocalRead;
 use super::registers::conditional_put::ConditionalPut;
 use super::registers::get::RegisterGet;
 use super::registers::turns::Turns;
-use super::request::{Attempt, KeyRequest, Query, check_key};
+use super::request::{Attempt, KeyRequest, Query, check_key, check_level};
 use super::retries::receiver::IdempotentReceiver;
 use super::routing::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::routing::dispatch::{Dispatch, dispatch};
@@ -195,6 +195,9 @@ impl Coordinator {
         }
         let view = env.node.slots.of_key(key);
         let slot = view.slot;
+        if let Err(problem) = check_level(operation.level(), &view) {
+            return env.answer(origin, operation.refusal(problem));
+        }
         if view.is_replica(env.node.id)
             && let Err(problem) = check_disk_queue(env)
         {
@@ -372,7 +375,12 @@ impl Coordinator {
         if env.node.now.monotonic >= running.stuck_at {
             self.admission.write_off(std::mem::take(&mut running.work));
         }
-        if let Progress::Done = running.handle(event, env) {
+        let progress = running.handle(event, env);
+        if let Progress::Restart = progress {
+            self.restart(request, |fresh| Event::Restarted { fresh }, env);
+            return None;
+        }
+        if let Progress::Done = progress {
             self.due.remove(&(running.due, request));
             let mut ended = self.running.remove(&request)?;
             self.admission.finish(ended.work);
@@ -408,34 +416,42 @@ impl Coordinator {
             .filter(|(_, running)| is_affected(running))
             .map(|(request, _)| *request)
             .collect();
-        let mut turns = BTreeSet::new();
-        for request in affected {
-            let Some(mut running) = self.running.remove(&request) else { continue };
-            self.due.remove(&(running.due, request));
-            let fresh = self.next_request();
-            running.digest = digest_of(running.slot, env.node.slots.view);
-            let number = match running.handle(Event::RingChanged { fresh }, env) {
-                Progress::Done => {
-                    self.admission.finish(running.work);
-                    turns.extend(running.turn.map(|key| (key, request)));
-                    continue;
-                }
-                Progress::Renumbered => fresh,
-                Progress::Pending | Progress::Replaced(_) => request,
-            };
-            turns.extend(running.unneeded_turn().map(|key| (key, request)));
-            if let Some(key) = &running.turn {
-                self.turns.renumber(key, request, number);
-            }
-            running.due = running.operation.due();
-            self.due.insert((running.due, number));
-            self.running.insert(number, running);
-        }
+        let restart = |request| self.restart(request, |fresh| Event::RingChanged { fresh }, env);
+        let turns = BTreeSet::from_iter(affected.into_iter().filter_map(restart));
         for (key, ended) in turns {
             if let Some(next) = self.turns.leave(&key, ended) {
                 self.handle(next, Event::Turn { state: None }, env);
             }
         }
+    }
+
+    /// Offers an operation a fresh request id. Returns its place in a key's queue, if it no longer needs that.
+    fn restart(
+        &mut self,
+        request: RequestId,
+        event: fn(RequestId) -> Event,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Option<(Bytes, RequestId)> {
+        let mut running = self.running.remove(&request)?;
+        self.due.remove(&(running.due, request));
+        let fresh = self.next_request();
+        running.digest = digest_of(running.slot, env.node.slots.view);
+        let number = match running.handle(event(fresh), env) {
+            Progress::Done => {
+                self.admission.finish(running.work);
+                return Some((running.turn?, request));
+            }
+            Progress::Renumbered => fresh,
+            Progress::Pending | Progress::Replaced(_) | Progress::Restart => request,
+        };
+        let unneeded = running.unneeded_turn().map(|key| (key, request));
+        if let Some(key) = &running.turn {
+            self.turns.renumber(key, request, number);
+        }
+        running.due = running.operation.due();
+        self.due.insert((running.due, number));
+        self.running.insert(number, running);
+        unneeded
     }
 
     /// Notifies all operations that members have become reachable or unreachable. An operation that can no

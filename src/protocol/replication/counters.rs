@@ -2,16 +2,12 @@
 //! record as a put does. It never reads first, and recognises retries [from memory](super::state::increments).
 
 use starling_core::causality::{Applied, Dot, PutKind, Record, Refusal};
-use starling_core::id::NodeId;
-use starling_core::ring::view::SlotDigest;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Written};
+use starling_core::wire::client::{Code, Problem};
 
-use super::answer::{state_of_key, uncommitted};
+use super::answer::state_of_key;
 use super::env::{Origin, ReplicationEnv};
 use super::operation::{Event, Operation, Progress};
-use super::quorum::{Quorum, QuorumStatus};
-use super::reads::repair::bring_up_to_date;
 use super::replicate::Replicate;
 use super::request::{Attempt, Failure, not_applied};
 use super::state::increments::{Execution, Memory, forgotten};
@@ -29,18 +25,6 @@ pub(super) struct Increment {
     is_repetition: bool,
     /// `None` until the local disk has replied.
     replicate: Option<Replicate>,
-    withdrawal: Option<Box<Withdrawal>>,
-}
-
-/// Tracks an increment that raced with a deletion: this node added it to a partial sum (one actor's total in
-/// the counter) that another replica had already deleted. The client may retry only once that deletion is
-/// durable on a majority. If it retried sooner, a read could count both this attempt and the retry.
-/// Until the increment is refused, a read may include it.
-#[derive(Debug)]
-struct Withdrawal {
-    /// The replicas that have the deletion.
-    quorum: Quorum,
-    digest: SlotDigest,
 }
 
 impl Increment {
@@ -48,7 +32,7 @@ impl Increment {
     pub(super) fn start(attempt: Attempt, by: i64, env: &mut ReplicationEnv<'_>) -> Option<Increment> {
         let started = check(&attempt, env).and_then(|_| apply_once(&attempt, by, env));
         let (dot, is_repetition) = started.map_err(|failure| attempt.fail(failure, env)).ok()?;
-        Some(Increment { attempt, dot, is_repetition, replicate: None, withdrawal: None })
+        Some(Increment { attempt, dot, is_repetition, replicate: None })
     }
 
     fn on_applied(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Result<Progress, Failure> {
@@ -69,7 +53,7 @@ impl Increment {
         }
         let written = written.map_err(|refusal| {
             increments.remove(write.operation);
-            apply::refused(refusal, write, &env.node)
+            apply::refused(refusal, &env.node)
         })?;
         increments.confirm(write.operation);
         self.replicate = Some(Replicate::start(&self.attempt, written, state_of_key, env));
@@ -78,7 +62,7 @@ impl Increment {
 
     /// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
     /// register on that replica, or this increment's partial sum has been deleted.
-    fn on_replica_disagrees(&mut self, from: NodeId, reply: Reply, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn on_replica_disagrees(&mut self, reply: Reply, env: &mut ReplicationEnv<'_>) -> Progress {
         let (Some(replicate), Some(record)) = (&mut self.replicate, reply.record) else {
             return Progress::Pending;
         };
@@ -89,28 +73,15 @@ impl Increment {
         }
         let theirs = RecordAtEpoch { record, epoch: reply.raised };
         replicate.yield_to(&theirs, attempt, env);
-        if is_register {
-            return replicate.give_up(Problem::from(Refusal::Register), attempt, env);
-        }
-        // An earlier attempt may have been acknowledged before the deletion.
-        if self.is_repetition {
-            return replicate.give_up(forgotten().1, attempt, env);
-        }
-        let withdrawal =
-            self.withdrawal.get_or_insert_with(|| Withdrawal::start(from, &theirs, attempt, replicate, env));
-        if withdrawal.digest != env.node.slots.of_key(&attempt.write.key).digest {
-            return replicate.give_up(forgotten().1, attempt, env);
-        }
-        withdrawal.quorum.accept(from);
-        if withdrawal.quorum.status() != QuorumStatus::Reached {
-            return Progress::Pending;
-        }
-        env.writes.increments.remove(attempt.write.operation);
-        let message = "the counter was concurrently deleted or replaced; try again";
-        let refusal = uncommitted(Outcome::NotApplied, Problem::new(Code::NotReady, message));
-        // The dot marks the response as a withdrawal.
-        env.answer(attempt.origin, Answer::Written(Written { dot: Some(self.dot), ..refusal }));
-        Progress::Done
+        // A read may have counted the increment before the deletion, so it must not move to a new sum.
+        let message = "the counter was deleted or overwritten while the increment was in flight; read it to find out \
+                       whether the increment counts";
+        let problem = if is_register {
+            Problem::from(Refusal::Register)
+        } else {
+            Problem::new(Code::OperationExpired, message)
+        };
+        replicate.give_up(problem, attempt, env)
     }
 }
 
@@ -119,8 +90,8 @@ impl Operation for Increment {
         let result = match (&mut self.replicate, event) {
             (None, Event::Applied(applied)) => self.on_applied(applied, env),
             (None, event) => apply::wait(&event, &self.attempt, env),
-            (Some(_), Event::Fetched { from, reply }) if from != env.node.id || self.withdrawal.is_some() => {
-                Ok(self.on_replica_disagrees(from, reply, env))
+            (Some(_), Event::Fetched { from, reply }) if from != env.node.id => {
+                Ok(self.on_replica_disagrees(reply, env))
             }
             (Some(replicate), event) => Ok(replicate.handle(event, &mut self.attempt, env)),
         };
@@ -139,31 +110,6 @@ impl Operation for Increment {
             self.attempt.origin,
             self.replicate.as_ref().map_or(Wait::LocalDisk, |replicate| replicate.round.wait()),
         ))
-    }
-}
-
-impl Withdrawal {
-    /// Sends the deletion, followed by the increment, to all replicas except `source`, the replica that
-    /// reported the deletion. Each of them answers the increment as `source` did, by sending its record once
-    /// that record is durable. That reply proves that the replica has the deletion.
-    fn start(
-        source: NodeId,
-        deletion: &RecordAtEpoch,
-        Attempt { request, write, .. }: &Attempt,
-        Replicate { record, epoch, dot, .. }: &Replicate,
-        env: &mut ReplicationEnv<'_>,
-    ) -> Box<Withdrawal> {
-        let (key, slot) = (&write.key, env.node.slots.of_key(&write.key));
-        let quorum = Quorum::of_writes(&slot, Level::Majority);
-        for replica in quorum.members().filter(|replica| *replica != source) {
-            if replica == env.node.id {
-                env.node.read_for_operation(*request, key);
-            } else if env.node.can_reach(replica) {
-                bring_up_to_date(replica, key, deletion, env);
-                env.replicate(replica, *request, dot.actor, key, record, *epoch);
-            }
-        }
-        Box::new(Withdrawal { quorum, digest: slot.digest })
     }
 }
 

@@ -11,7 +11,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::gc::GcWait;
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::peer::{PeerMessage, Purpose};
 
 use super::quorum::Quorum;
 use super::state::{ReadState, WriteState};
@@ -129,15 +129,24 @@ impl ReplicationEnv<'_> {
         request: RequestId,
         actor: Actor,
         key: &Bytes,
-        record: &Record,
-        epoch: GcEpoch,
+        (record, epoch): (&Record, GcEpoch),
+        purpose: Purpose,
     ) {
         let digest = self.node.slots.of_key(key).digest;
         let (key, record) = (key.clone(), record.clone());
-        self.node.send(
-            replica,
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None },
+        self.node
+            .send(replica, PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose });
+    }
+
+    /// The error for a quorum whose replicas are reachable, but some of which have lost their copy.
+    pub(super) fn copies_lost(&self, quorum: &Quorum) -> Problem {
+        let message = format!(
+            "need replies from {} of the key's replicas, but the copy on {} is corrupt or being rebuilt, and \
+             does not count",
+            quorum.required(),
+            self.names(quorum.declined())
         );
+        Problem::new(Code::RecordLost, message)
     }
 
     /// The names of these nodes, for an error message.

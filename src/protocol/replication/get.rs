@@ -7,9 +7,10 @@
 //! If R + W > N, as with the default of majorities, every committed write is in at least one reply, unless its quorum was
 //! sloppy. During a partition, a coordinator that cannot reach R replicas fails. With a lower R it may miss writes.
 //!
-//! An *atomic* get responds only once a majority holds the result; see [`WriteBack`].
+//! A majority get is *atomic* by default: if the replies differ, it responds only once a majority holds the result. See
+//! [`WriteBack`].
 
-use starling_core::causality::{OperationMark, Record};
+use starling_core::causality::Record;
 use starling_core::id::NodeId;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Level, Problem};
@@ -59,7 +60,7 @@ impl Get {
         }
         match (&mut self.state, event) {
             // Replies from before and after the change must not count towards the same quorum.
-            (state, Event::RingChanged { fresh }) => {
+            (state, Event::RingChanged { fresh } | Event::Restarted { fresh }) => {
                 query.renumber(fresh, env)?;
                 match state {
                     State::Reading(read) => *read = read.restart(fresh, query.read.r, env)?,
@@ -71,13 +72,14 @@ impl Get {
                 QuorumStatus::Pending => Ok(Progress::Pending),
                 QuorumStatus::Impossible => Err(read.problem(env)),
                 QuorumStatus::Reached => {
-                    let (marks, merged) = (read.unreplicated_marks(), read.finish());
-                    self.on_replies(merged, &marks, env)
+                    let merged = read.finish();
+                    self.on_replies(merged, env)
                 }
             },
             (State::WritingBack(write_back), event) => match write_back.handle(event, query, env)? {
                 Step::Pending => Ok(Progress::Pending),
-                Step::Stored(record, replies) => self.answer(Some(&record), &[], replies, env),
+                Step::Restart => Ok(Progress::Restart),
+                Step::Stored(record, replies) => self.answer(Some(&record), replies, env),
                 Step::ReadAgain => {
                     self.state =
                         State::Reading(QuorumRead::start(query.request, &query.read.key, query.read.r, env)?);
@@ -87,15 +89,14 @@ impl Get {
         }
     }
 
-    /// Handles the merged record of R replicas. `marks` identify the operations that only some of them have applied.
+    /// Handles the merged record of R replicas.
     fn on_replies(
         &mut self,
         merged: MergedReplies,
-        marks: &[OperationMark],
         env: &mut ReplicationEnv<'_>,
     ) -> Result<Progress, Problem> {
         let MergedReplies { record, from: replies, stale, epoch } = merged;
-        let Some(record) = record else { return self.answer(None, &[], replies, env) };
+        let Some(record) = record else { return self.answer(None, replies, env) };
         let query = &self.query;
         let holders = || {
             let mut majority = Quorum::of_writes(&env.node.slots.of_key(&query.read.key), Level::Majority);
@@ -105,6 +106,8 @@ impl Get {
                 .for_each(|replica| majority.accept(*replica));
             majority
         };
+        let is_atomic = query.is_atomic(env);
+        planted!(ReadsSkipWriteBack => let is_atomic = query.read.atomic == Some(true));
         if record.is_register() && query.is_of_majority(env) && !query.read.context_only {
             // Paxos has chosen a state if a majority holds it, and none of those replicas has a higher promise or
             // an increment that the state is missing.
@@ -114,7 +117,8 @@ impl Get {
                 let state = UnchosenState { query: query.clone(), record, epoch, replies };
                 return Ok(Progress::Replaced(Successor::RegisterRead(Box::new(state))));
             }
-        } else if query.read.atomic
+        } else if is_atomic
+            && !record.is_register()
             && let holders = holders()
             && holders.status() != QuorumStatus::Reached
         {
@@ -124,20 +128,19 @@ impl Get {
         for replica in stale {
             repair(replica, &query.read.key, (&record, epoch), &replies, env);
         }
-        self.answer(Some(&record), if record.is_register() { &[] } else { marks }, replies, env)
+        self.answer(Some(&record), replies, env)
     }
 
     /// Responds. A sample of the reads of one replica is then compared with a majority, to measure staleness.
     fn answer(
         &self,
         record: Option<&Record>,
-        marks: &[OperationMark],
         replies: Vec<NodeId>,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<Progress, Problem> {
         let query = &self.query;
         let is_of_one_replica = replies.len() == 1 && !query.is_of_majority(env);
-        query.answer(record, marks, replies, env)?;
+        query.answer(record, replies, env)?;
         if !is_of_one_replica {
             return Ok(Progress::Done);
         }

@@ -24,7 +24,7 @@ use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::client::Request;
-use starling_core::wire::digest_read::Equal;
+use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
 use starling_core::wire::gc::{GcCause, GcMessage, GcWait};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
@@ -36,7 +36,7 @@ use super::operation::Event;
 use super::ranges::offers;
 use super::replica;
 use super::state::{ReadState, WriteState};
-use crate::disk_tracker::{DiskTracker, EqualReply, Reply};
+use crate::disk_tracker::{DiskTracker, EqualReply, PendingReplicate, Reply};
 use crate::hints::env::HintsEnv;
 use crate::hints::holders::HintHolders;
 use crate::hints::store::{self, HintStore, IncomingHint};
@@ -348,16 +348,17 @@ impl Harness {
     /// A peer sends a message.
     pub(super) fn receive(&mut self, from: NodeId, message: PeerMessage) -> Vec<Output> {
         let (request, event) = match message {
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record, .. } => {
-                let record = RecordAtEpoch { record, epoch };
-                return self.with_env(|_, env| {
-                    replica::on_replicate(from, request, digest, actor, &key, record, env);
-                });
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose } => {
+                let pending =
+                    PendingReplicate { from, request, actor, slot: Slot::of_key(&key), purpose, record };
+                return self.with_env(|_, env| replica::on_replicate(pending, digest, &key, epoch, env));
             }
-            PeerMessage::Fetch { request, digest, key, known, wants_time, .. } => {
-                return self.with_env(|_, env| {
-                    replica::on_fetch(from, request, digest, &key, known, wants_time, env)
-                });
+            PeerMessage::Fetch { request, digest, key, known: Some(known), wants_time, .. } => {
+                let fetch = FetchUnlessEqual { request, digest, key, known, wants_time };
+                return self.with_env(|_, env| replica::on_digest_read(from, fetch, env));
+            }
+            PeerMessage::Fetch { request, digest, key, attempt, .. } => {
+                return self.with_env(|_, env| replica::on_fetch(from, request, digest, &key, attempt, env));
             }
             PeerMessage::Stored { request, .. } if store::is_replay(request) => {
                 return self.with_hints_env(|env| replay::on_delivered(from, request, env));

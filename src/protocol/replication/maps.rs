@@ -107,7 +107,7 @@ impl MapPut {
                     Problem::new(Code::BadRequest, message).because(Reason::KeyIsARegister),
                 ));
             }
-            Err(refusal) => return Err(apply::refused(refusal, write, &env.node)),
+            Err(refusal) => return Err(apply::refused(refusal, &env.node)),
         };
         match CatchUp::if_possible(attempt, level, env) {
             Ok(read) => Ok(State::Reading(read)),
@@ -212,11 +212,11 @@ fn state_of_field(
     write: &Write,
     record: &Record,
     _: Dot,
-    _: &ReplicationEnv<'_>,
+    env: &ReplicationEnv<'_>,
 ) -> (u32, Option<ContextToken>) {
-    let edit = edit_of(write);
+    let (edit, record) = (edit_of(write), record.shown_at(env.node.node_time()));
     let name = edit.name().map(|name| &name[..]);
     let entries = record.siblings().iter().filter(|sibling| record.field_of(sibling) == name);
     let values = BTreeSet::from_iter(entries.flat_map(|sibling| &sibling.value));
-    (values.len() as u32, edit.context.as_ref().filter(|_| edit.is_exact).map(|token| token.without_marks()))
+    (values.len() as u32, edit.context.clone().filter(|_| edit.is_exact))
 }

@@ -84,6 +84,11 @@ pub enum Event {
         /// An unused request id for restarting the operation.
         fresh: RequestId,
     },
+    /// The operation has asked for a [restart](Progress::Restart).
+    Restarted {
+        /// An unused request id.
+        fresh: RequestId,
+    },
     /// The earlier conditional writes to the key have finished.
     Turn {
         /// The register state that the last of them saw, if any.
@@ -104,6 +109,9 @@ pub(crate) enum Progress {
     Pending,
     /// The operation continues under the fresh request id. Replies to the old id are ignored.
     Renumbered,
+    /// The operation has changed its record, and needs a fresh request id, so that it can ignore the acknowledgements of the
+    /// old one.
+    Restart,
     /// Another operation takes over under the same request id.
     Replaced(Successor),
     /// The operation has finished.

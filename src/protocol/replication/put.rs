@@ -10,8 +10,8 @@
 //!                        replica             have the record
 //! ```
 //!
-//! Most puts read nothing. A coordinator reads first if its record is behind the client's context. So do retries and
-//! deletes without a context, which therefore need a majority whatever W is.
+//! Most puts read nothing. A coordinator reads first if its record is behind the client's context. So do retries,
+//! which therefore need a majority whatever W is.
 //!
 //! Once a partition is detected, [`check`] refuses a write that cannot reach W replicas, as *not applied*. Until then,
 //! the write is applied locally and ends as *unknown*. With a low W or a sloppy quorum, both sides may accept a write to
@@ -97,7 +97,7 @@ impl Put {
             Err(Refusal::Register) => {
                 return Ok(Progress::Replaced(Successor::RegisterWrite(Box::new(attempt.clone()))));
             }
-            Err(refusal) => return Err(apply::refused(refusal, &attempt.write, &env.node)),
+            Err(refusal) => return Err(apply::refused(refusal, &env.node)),
         };
         Ok(Progress::Pending)
     }

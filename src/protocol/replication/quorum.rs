@@ -115,14 +115,6 @@ impl Quorum {
         }
     }
 
-    /// Whether a majority of every set has agreed, not counting hints.
-    #[must_use]
-    pub fn has_strict_majority(&self) -> bool {
-        self.sets.iter().all(|set| {
-            set.count(|node| self.accepted.contains(&node)) >= Level::Majority.of(set.members.len())
-        })
-    }
-
     /// Whether a quorum can still be reached, assuming that every remaining replica will agree, unless it has
     /// declined or `can_agree` returns false for it.
     pub fn is_possible(&self, can_agree: impl Fn(NodeId) -> bool) -> bool {

@@ -8,19 +8,20 @@
 //! also carries the hash of the coordinator's record, and a replica with the same record only confirms that.
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Dot, Record, RecordHash, Refusal};
-use starling_core::id::{Actor, Lsn, NodeId, RequestId};
+use starling_core::causality::{Applied, Record, Refusal};
+use starling_core::id::{GcEpoch, Lsn, NodeId, RequestId};
 use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::keys::KeysMessage;
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose, Repetition};
 use starling_core::wire::ring::RingMessage;
 
 use super::env::ReplicationEnv;
-use crate::disk_tracker::{DiskPurpose, EqualReply, Reply, SyncWaiter};
+use super::retries::pins;
+use crate::disk_tracker::{DiskPurpose, EqualReply, PendingReplicate, Reply, SyncWaiter};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskRequest, Stored};
@@ -29,19 +30,17 @@ use crate::storage::op::{DiskRequest, Stored};
 /// because merging never compares the clocks of different actors. Refusing them would block the keys that a fast
 /// clock has written until this node's clock had caught up.
 pub fn on_replicate(
-    from: NodeId,
-    request: RequestId,
+    pending: PendingReplicate,
     digest: SlotDigest,
-    actor: Actor,
     key: &Bytes,
-    record: RecordAtEpoch,
+    epoch: GcEpoch,
     env: &mut ReplicationEnv<'_>,
 ) {
-    if let Err(reason) = admit_record(digest, key, &record.record, env) {
-        return env.node.send(from, PeerMessage::Refused { request, reason });
+    if let Err(reason) = admit_record(digest, key, &pending.record, env) {
+        return env.node.send(pending.from, PeerMessage::Refused { request: pending.request, reason });
     }
-    let (slot, partial_sum) = (Slot::of_key(key), record.record.subtotal_of(actor));
-    env.node.merge(DiskPurpose::Replicate { from, request, actor, slot, partial_sum }, key, record);
+    let record = RecordAtEpoch { record: pending.record.clone(), epoch };
+    env.node.merge_for(pending.purpose, DiskPurpose::Replicate(pending), key, record);
 }
 
 /// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
@@ -64,53 +63,69 @@ pub(super) fn admit_record(
 
 /// Handles the disk's result of merging a coordinator's record. The acknowledgement is sent once the record
 /// is durable.
-pub fn on_replicated(
-    from: NodeId,
-    request: RequestId,
-    (actor, slot, partial_sum): (Actor, Slot, Option<Dot>),
-    lsn: Lsn,
-    applied: Applied,
-    env: &mut ReplicationEnv<'_>,
-) {
+pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env: &mut ReplicationEnv<'_>) {
+    let PendingReplicate { from, request, actor, slot, purpose, record: sent } = pending;
     let record = match applied.into_record() {
         Ok(record) => record,
         Err(refusal) => {
-            let reason = match refusal {
-                Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
-                Refusal::Overloaded => PeerRefusal::Overloaded,
-                Refusal::Collected => PeerRefusal::Collected,
-                _ => PeerRefusal::Lost,
-            };
-            return env.node.send(from, PeerMessage::Refused { request, reason });
+            return env.node.send(from, PeerMessage::Refused { request, reason: reason_for(refusal) });
         }
     };
     // Request id 0 is used by read repair, which needs no acknowledgement.
-    if request != RequestId::default() {
-        let is_register = record.is_register();
-        planted!(PlainWritesOfRegisters => let is_register = super::planted::is_own_register(&record, actor));
-        if is_register {
-            return send_register(from, request, slot, lsn, record, env);
-        }
-        // Acknowledging an increment confirms that its partial sum has not been deleted. A node that has lost data
-        // may have lost the deletion.
-        if partial_sum.is_some() && env.node.slots.statuses.status(slot) != SlotStatus::Readable {
-            return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Rebuilding });
-        }
-        let gone = partial_sum.filter(|partial_sum| record.is_dead(*partial_sum));
-        planted!(IncrementsToTheDead => let gone = None);
-        let entry = gone.map_or_else(|| record.context().get(actor), |partial_sum| partial_sum.at);
-        let stored = SyncWaiter::Stored { to: from, request, entry, wants_time: record.has_expiry() };
-        // If `gone` is set, the counter was deleted or replaced on this replica, and the actor's partial sum
-        // with it. Later increments to that partial sum are lost, even though the context now covers them. So
-        // also send the record: the coordinator must learn of the deletion before the increment can be
-        // retried.
-        let fetched = gone.map(|_| {
-            let reply = env.node.slots.reply(slot, Some(record));
-            SyncWaiter::Fetched { to: from, request, reply, wants_time: false }
-        });
-        for waiter in [Some(stored), fetched].into_iter().flatten() {
-            reply_when_durable(lsn, waiter, env);
-        }
+    if request == RequestId::default() {
+        return;
+    }
+    if purpose != Purpose::Copy
+        && let Err(reason) = check_ack(&record, &sent, slot, &env.node)
+    {
+        return env.node.send(from, PeerMessage::Refused { request, reason });
+    }
+    let is_register = record.is_register();
+    planted!(PlainWritesOfRegisters => let is_register = super::planted::is_own_register(&record, actor));
+    if is_register {
+        return send_register(from, request, slot, lsn, record, env);
+    }
+    let gone = sent.subtotal_of(actor).filter(|partial_sum| record.is_dead(*partial_sum));
+    planted!(IncrementsToTheDead => let gone = None::<starling_core::causality::Dot>);
+    let entry = gone.map_or_else(|| record.context().get(actor), |partial_sum| partial_sum.at);
+    reply_when_durable(
+        lsn,
+        SyncWaiter::Stored { to: from, request, entry, wants_time: record.has_expiry() },
+        env,
+    );
+    // The counter was deleted or replaced on this replica, and the actor's partial sum with it. The coordinator must
+    // learn of that, or it would go on adding to the dead sum.
+    if gone.is_some() {
+        let reply = env.node.slots.reply(slot, Some(record));
+        reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: false }, env);
+    }
+}
+
+/// Checks that this replica, which has merged `sent` into `merged`, may count towards a quorum.
+pub(super) fn check_ack(
+    merged: &Record,
+    sent: &Record,
+    slot: Slot,
+    node: &LocalNode<'_>,
+) -> Result<(), PeerRefusal> {
+    // A node that has lost data may have lost a promise, a pin, or the deletion of a counter.
+    let is_readable = node.slots.statuses.status(slot) == SlotStatus::Readable;
+    planted!(CorruptReplicaVotes if merged.is_register() => let is_readable = true);
+    planted!(RebuildingReplicaAcknowledges if !merged.is_register() => let is_readable = true);
+    if !is_readable {
+        return Err(PeerRefusal::Rebuilding);
+    }
+    let missing = merged.pins_missing_from(sent);
+    if missing.is_empty() { Ok(()) } else { Err(PeerRefusal::Unpinned(missing)) }
+}
+
+fn reason_for(refusal: Refusal) -> PeerRefusal {
+    match refusal {
+        Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
+        Refusal::Overloaded => PeerRefusal::Overloaded,
+        Refusal::Collected => PeerRefusal::Collected,
+        Refusal::TooManyPins => PeerRefusal::TooManyPins,
+        _ => PeerRefusal::Lost,
     }
 }
 
@@ -124,42 +139,43 @@ fn send_register(
     record: Record,
     env: &mut ReplicationEnv<'_>,
 ) {
-    // A node that has lost data may have lost a promise.
-    let is_readable = env.node.slots.statuses.status(slot) == SlotStatus::Readable;
-    planted!(CorruptReplicaVotes => let is_readable = true);
-    if !is_readable {
-        return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Rebuilding });
-    }
     // The proposer compares node times when it gets the promises, so a vote need not carry one.
     let wants_time = !record.is_settled();
     let reply = env.node.slots.reply(slot, Some(record));
     reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time }, env);
 }
 
-/// Handles a coordinator's read, provided that the slot is
-/// [readable](crate::local_node::LocalSlots::is_readable). If the coordinator sent a hash, the disk
-/// first compares only the hashes.
+/// Handles a coordinator's read.
 pub fn on_fetch(
     from: NodeId,
     request: RequestId,
     digest: SlotDigest,
     key: &Bytes,
-    known: Option<RecordHash>,
-    wants_time: bool,
+    attempt: Option<Repetition>,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let is_readable =
-        |()| if env.node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) };
-    match (check_request(digest, key, &env.node).and_then(is_readable), known) {
-        (Ok(()), None) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
-        (Ok(()), Some(known)) => {
-            let fetch = FetchUnlessEqual { request, digest, key: key.clone(), known, wants_time };
-            let compare =
-                DiskRequest::Compare { records: [(key.clone(), known)].into(), verifies_values: false };
-            env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
+    match check_read(digest, key, &env.node) {
+        Ok(()) => {
+            pins::read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key, attempt, env)
         }
-        (Err(reason), _) => env.node.send(from, PeerMessage::Refused { request, reason }),
+        Err(reason) => env.node.send(from, PeerMessage::Refused { request, reason }),
     }
+}
+
+/// Handles a read that has the hash of the coordinator's record. The disk first compares only the hashes.
+pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut ReplicationEnv<'_>) {
+    if let Err(reason) = check_read(fetch.digest, &fetch.key, &env.node) {
+        return env.node.send(from, PeerMessage::Refused { request: fetch.request, reason });
+    }
+    let compare =
+        DiskRequest::Compare { records: [(fetch.key.clone(), fetch.known)].into(), verifies_values: false };
+    env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
+}
+
+/// A read also needs a [readable](crate::local_node::LocalSlots::is_readable) slot.
+fn check_read(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(), PeerRefusal> {
+    check_request(digest, key, node)?;
+    if node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) }
 }
 
 /// Handles the disk's hash comparison for a digest read. If the hashes match, this node confirms the match
@@ -173,12 +189,28 @@ pub fn on_fetch_compared(
 ) {
     planted!(AnyRecordIsEqual => let is_equal = true);
     if !is_equal {
-        return on_fetch(from, request, digest, &key, None, false, env);
+        return on_fetch(from, request, digest, &key, None, env);
     }
     let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
     let reply = EqualReply { hash: known, raised, committed, time: None };
     planted!(DigestConfirmedBeforeDurable => let lsn = Lsn(0));
     reply_when_durable(lsn, SyncWaiter::Equal { to: from, request, reply, wants_time }, env);
+}
+
+/// The local record, if there is one.
+pub type ReadResult = Result<Option<Record>, PeerRefusal>;
+
+pub fn result_of_read(stored: Stored) -> ReadResult {
+    match stored {
+        Stored::Absent => Ok(None),
+        Stored::Present(record) => Ok(Some(record)),
+        // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
+        Stored::Lost => Err(PeerRefusal::Lost),
+    }
+}
+
+pub fn result_of_announcement(applied: Applied) -> ReadResult {
+    applied.into_record().map(Some).map_err(reason_for)
 }
 
 /// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
@@ -189,16 +221,12 @@ pub fn on_read(
     request: RequestId,
     slot: Slot,
     lsn: Lsn,
-    stored: Stored,
+    read: ReadResult,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let record = match stored {
-        Stored::Absent => None,
-        Stored::Present(record) => Some(record),
-        // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
-        Stored::Lost => {
-            return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Lost });
-        }
+    let record = match read {
+        Ok(record) => record,
+        Err(reason) => return env.node.send(from, PeerMessage::Refused { request, reason }),
     };
     let reply = env.node.slots.reply(slot, record);
     reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: true }, env);

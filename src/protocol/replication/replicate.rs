@@ -8,19 +8,18 @@
 //!
 //! The write is already in this node's write-ahead log and may still spread, so a failure to reach W is reported as *unknown*.
 
-use starling_core::causality::{Applied, ContextToken, Dot, Record};
+use starling_core::causality::{Applied, ContextToken, Dot, OperationId, Record};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Write};
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::peer::{PeerRefusal, Purpose};
 
 use super::answer::without_copies;
 use super::env::ReplicationEnv;
 use super::operation::{Event, Progress};
 use super::quorum::{Quorum, QuorumStatus};
 use super::request::Attempt;
-use super::retries::pins;
 use super::round::{Round, Timeout};
 use super::time::{Dispute, check_estimate};
 use crate::disk_tracker::DiskPurpose;
@@ -46,6 +45,8 @@ pub(super) struct Replicate {
     describe: Describe,
     /// Cleared if a replica turns out to have a record that overrides the write.
     may_commit: bool,
+    /// Whether the local disk counts towards the quorum, by the same rules as the others.
+    counts_locally: bool,
     pub(super) is_answered: bool,
 }
 
@@ -66,8 +67,10 @@ impl Replicate {
             fallbacks: FallbackNodes::default(),
             describe,
             may_commit: true,
+            counts_locally: false,
             is_answered: false,
         };
+        replicate.counts_locally = replicate.may_count_locally(attempt, env);
         replicate.send(attempt, env);
         replicate.update_fallbacks(attempt, env, FallbackNodes::assign);
         replicate
@@ -80,7 +83,7 @@ impl Replicate {
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
         match event {
-            Event::Logged => return self.on_stored(env.node.id, attempt, env),
+            Event::Logged if self.counts_locally => return self.on_stored(env.node.id, attempt, env),
             Event::Stored { from, .. }
                 if let Err(problem) = check_estimate(&attempt.write, attempt.arrived, &env.node) =>
             {
@@ -109,10 +112,19 @@ impl Replicate {
             Event::Hinted(from) => return self.on_hinted(from, attempt, env),
             Event::Refused { from, reason } => return self.on_refusal(from, &reason, attempt, env),
             Event::Applied(Applied::Refused(_)) => self.round.quorum.decline(env.node.id),
+            // The local replica has merged the record again, after a restart.
+            Event::Applied(Applied::Changed { record, .. } | Applied::Unchanged { record }) => {
+                self.counts_locally = self.may_count_locally(attempt, env) && !record.is_register();
+                return self.pin(record.pins_missing_from(&self.record));
+            }
             // The local record has been reread. A late reply to an earlier read does not include this write.
             Event::Fetched { from, reply } if from == env.node.id => {
                 if let Some(newer) = reply.record.filter(|newer| newer.includes(&self.record)) {
+                    let has_new_pins = !newer.pins_missing_from(&self.record).is_empty();
                     (self.record, self.epoch) = (newer, reply.raised);
+                    if has_new_pins && !self.is_answered {
+                        return Progress::Restart;
+                    }
                     self.send(attempt, env);
                     self.update_fallbacks(attempt, env, FallbackNodes::resend);
                 }
@@ -126,7 +138,9 @@ impl Replicate {
                 }
             }
             Event::MembersChanged if !self.is_answered => self.round.on_members_change(env),
-            Event::RingChanged { fresh } => return self.on_ring_change(fresh, attempt, env),
+            Event::RingChanged { fresh } | Event::Restarted { fresh } => {
+                return self.restart(fresh, attempt, env);
+            }
             Event::Deadline => return self.on_deadline(attempt, env),
             _ => {}
         }
@@ -135,16 +149,31 @@ impl Replicate {
 
     /// Sends the record to the replicas that have not acknowledged it.
     fn send(&self, Attempt { request, write, .. }: &Attempt, env: &mut ReplicationEnv<'_>) {
-        let attempt = pins::keyed_attempt(write, env).filter(|_| !self.record.is_pinned(write.operation));
-        let (request, epoch, actor) = (*request, self.epoch, self.dot.actor);
-        let digest = env.node.slots.of_key(&write.key).digest;
         self.round.send(env, |replica, env| {
-            let (key, record) = (write.key.clone(), self.record.clone());
-            env.node.send(
+            env.replicate(
                 replica,
-                PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt },
-            );
+                *request,
+                self.dot.actor,
+                &write.key,
+                (&self.record, self.epoch),
+                Purpose::Write,
+            )
         });
+    }
+
+    /// A replica that is being rebuilt counts only if the client has asked for a single copy.
+    fn may_count_locally(&self, attempt: &Attempt, env: &ReplicationEnv<'_>) -> bool {
+        planted!(RebuildingReplicaAcknowledges => return true);
+        env.node.slots.is_readable(&attempt.write.key) || self.round.quorum.required() == 1
+    }
+
+    /// Pins the operations that a replica has found unpinned. The record must then reach a whole quorum again.
+    fn pin(&mut self, operations: Vec<OperationId>) -> Progress {
+        if operations.is_empty() || self.is_answered {
+            return Progress::Pending;
+        }
+        operations.into_iter().for_each(|operation| self.record.announce(operation));
+        Progress::Restart
     }
 
     /// Calls a method of [`FallbackNodes`] with the record, provided that replicas would accept it as a hint.
@@ -182,12 +211,7 @@ impl Replicate {
     }
 
     fn answer_if_committed(&mut self, attempt: &Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
-        // A record keeps a *mark* of each recent operation. A delayed attempt of a delete without a context would remove
-        // newer values if its majority read missed that mark (`late_delete_below_a_majority`).
-        let (quorum, needs_majority) = (&self.round.quorum, attempt.write.mutation.is_blind_delete());
-        let is_reached =
-            quorum.status() == QuorumStatus::Reached && (!needs_majority || quorum.has_strict_majority());
-        if is_reached && self.may_commit && !self.is_answered {
+        if self.round.quorum.status() == QuorumStatus::Reached && self.may_commit && !self.is_answered {
             self.answer(Outcome::Committed, None, attempt, env);
         }
         self.progress()
@@ -201,11 +225,10 @@ impl Replicate {
         env: &mut ReplicationEnv<'_>,
     ) {
         let mut written = without_copies(outcome, problem);
-        let record = self.record.shown_at(env.node.node_time());
         written.dot = Some(self.dot);
         written.acks = self.round.quorum.accepted().to_vec();
         written.hinted = self.fallbacks.holding();
-        (written.siblings, written.context) = (self.describe)(&attempt.write, &record, self.dot, env);
+        (written.siblings, written.context) = (self.describe)(&attempt.write, &self.record, self.dot, env);
         env.answer(attempt.origin, Answer::Written(written));
         self.is_answered = true;
     }
@@ -274,11 +297,7 @@ impl Replicate {
                 return Progress::Pending;
             }
             PeerRefusal::Collected => return Progress::Pending,
-            // The replica acknowledges only a pinned mark, which the client's retry will have.
-            PeerRefusal::Contested => {
-                let message = "another request with the same idempotency key may be in flight; try again";
-                return self.do_without(from, Problem::new(Code::NotReady, message), attempt, env);
-            }
+            PeerRefusal::Unpinned(operations) => return self.pin(operations.clone()),
             _ if !slot.is_replica(from) => {
                 self.update_fallbacks(attempt, env, |fallbacks, write, holders, node| {
                     fallbacks.on_refused(from, write, holders, node);
@@ -297,20 +316,15 @@ impl Replicate {
         self.give_up(Problem::new(Code::Unavailable, message), attempt, env)
     }
 
-    /// Starts again under the request id `fresh`. A replica may have lost what it acknowledged before the change, so
-    /// old and new acknowledgements must not count towards the same quorum.
-    fn on_ring_change(
-        &mut self,
-        fresh: RequestId,
-        attempt: &mut Attempt,
-        env: &mut ReplicationEnv<'_>,
-    ) -> Progress {
+    /// Starts again under the request id `fresh`. A replica may have lost what it acknowledged before a ring change,
+    /// or have acknowledged the record without a pin. So old and new acknowledgements must not count towards the same quorum.
+    fn restart(&mut self, fresh: RequestId, attempt: &mut Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
         if let Err(problem) = attempt.check_ring(env) {
             self.give_up(problem, attempt, env);
         }
+        // Nodes refuse hints that carry an old slot digest, so leave those to anti-entropy.
+        self.fallbacks.abandon(&attempt.write.key, &mut env.node);
         if self.is_answered {
-            // Nodes refuse hints that carry the old slot digest, so leave those to anti-entropy.
-            self.fallbacks.abandon(&attempt.write.key, &mut env.node);
             return Progress::Done;
         }
         let round = round_of(attempt, env);

@@ -1,9 +1,10 @@
 //! Requests on one key, before and while a replica coordinates them.
 
 use bytes::Bytes;
-use starling_core::causality::{OperationMark, Record};
+use starling_core::causality::Record;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotView;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Read, Request, Write};
 
@@ -25,6 +26,14 @@ impl KeyRequest {
             KeyRequest::Write(Write { key, .. })
             | KeyRequest::Read(Read { key, .. })
             | KeyRequest::Explain { key } => key,
+        }
+    }
+
+    pub(super) fn level(&self) -> Level {
+        match self {
+            KeyRequest::Write(write) => write.w,
+            KeyRequest::Read(read) => read.r,
+            KeyRequest::Explain { .. } => Level::One,
         }
     }
 
@@ -98,8 +107,9 @@ impl Attempt {
 
     /// Fails if this node is no longer a replica of the key.
     pub(super) fn check_ring(&self, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
-        if env.node.slots.of_key(&self.write.key).is_replica(env.node.id) {
-            return Ok(());
+        let slot = env.node.slots.of_key(&self.write.key);
+        if slot.is_replica(env.node.id) {
+            return check_level(self.write.w, &slot);
         }
         Err(Problem::new(Code::RingChanged, "the key's replicas changed while the write was in flight"))
     }
@@ -123,27 +133,26 @@ pub(crate) struct Query {
 }
 
 impl Query {
-    /// Responds with `record`, and adds `marks` to its context.
+    /// Responds with `record`.
     pub(super) fn answer(
         &self,
         record: Option<&Record>,
-        marks: &[OperationMark],
         replies: Vec<NodeId>,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<(), Problem> {
-        let mut answer = if self.read.context_only {
+        let answer = if self.read.context_only {
             context_of(record, &self.read.key, replies, env)
         } else {
             record.map_or(Ok(()), |record| time::check_expiry(record, &env.node))?;
             shown(record, &self.read.key, replies, env)
         };
-        answer.context = answer.context.map(|token| env.keyring.add_marks(token, marks));
         env.answer(self.origin, Answer::Read(answer));
         Ok(())
     }
 
     pub(super) fn fail(&self, problem: Problem, env: &mut ReplicationEnv<'_>) {
-        let problem = if self.read.atomic { problem.needing_majority("an atomic read") } else { problem };
+        let problem =
+            if self.read.atomic == Some(true) { problem.needing_majority("an atomic read") } else { problem };
         env.answer(self.origin, Answer::Read(unavailable(problem)));
     }
 
@@ -151,7 +160,11 @@ impl Query {
         if env.node.now.monotonic < self.deadline {
             return Ok(());
         }
-        let advice = if self.read.atomic { "" } else { " or a lower consistency level" };
+        let advice = if self.read.atomic == Some(true) || self.read.r == Level::One {
+            ""
+        } else {
+            " or a lower consistency level"
+        };
         let message =
             format!("timed out reading from the key's replicas; try again with a longer deadline{advice}");
         Err(Problem::new(Code::Timeout, message))
@@ -159,21 +172,40 @@ impl Query {
 
     /// Continues under the request id `fresh` after a ring change, unless this node is no longer a replica of the key.
     pub(super) fn renumber(&mut self, fresh: RequestId, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
-        if !env.node.slots.of_key(&self.read.key).is_replica(env.node.id) {
+        let slot = env.node.slots.of_key(&self.read.key);
+        if !slot.is_replica(env.node.id) {
             return Err(Problem::new(
                 Code::RingChanged,
                 "the key's replicas changed during the read; try again",
             ));
         }
         self.request = fresh;
-        Ok(())
+        check_level(self.read.r, &slot)
     }
 
     pub(super) fn is_of_majority(&self, env: &ReplicationEnv<'_>) -> bool {
         // During a ring change the old replicas decide, as in `Quorum::of_reads`.
         let replicas = env.node.slots.of_key(&self.read.key).quorum_sets().next().map_or(0, <[NodeId]>::len);
-        self.read.atomic || self.read.r.of(replicas) >= Level::Majority.of(replicas)
+        self.read.atomic == Some(true) || self.read.r.of(replicas) >= Level::Majority.of(replicas)
     }
+
+    pub(super) fn is_atomic(&self, env: &ReplicationEnv<'_>) -> bool {
+        self.read.atomic != Some(false) && self.is_of_majority(env)
+    }
+}
+
+/// Refuses a consistency level that the slot has too few replicas for.
+pub(super) fn check_level(level: Level, slot: &SlotView<'_>) -> Result<(), Problem> {
+    let Level::Count(count) = level else { return Ok(()) };
+    let replicas = slot.quorum_sets().map(<[NodeId]>::len).max().unwrap_or(0);
+    if usize::from(count) <= replicas {
+        return Ok(());
+    }
+    let message = format!(
+        "the consistency level asks for {count} replicas, but the key has only {replicas}; ask for fewer, or add nodes \
+         or replicas (`starling ring` shows them)"
+    );
+    Err(Problem::new(Code::BadRequest, message))
 }
 
 /// Checks the length of a key.

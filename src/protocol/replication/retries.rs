@@ -3,7 +3,7 @@
 //! A record lists the operations that recently changed it, as *marks*. A retry first reads a majority, and adopts
 //! the dot of an earlier attempt if it finds its mark.
 
-pub mod pins;
+pub(super) mod pins;
 pub(super) mod receiver;
 
 use starling_core::causality::OPERATION_LIFETIME;

@@ -217,7 +217,7 @@ impl<S: Store> Engine<S> {
         (self.refusing, self.accepts_deletes) = (reason, false);
     }
 
-    /// Like [`refuse`](Engine::refuse), but accepts deletes, so that a full disk can be emptied.
+    /// Like [`refuse`](Engine::refuse), but accepts deletes and write-backs, so that a full disk can be read and emptied.
     pub fn refuse_except_deletes(&mut self, reason: Option<Refusal>) {
         (self.refusing, self.accepts_deletes) = (reason, true);
     }
@@ -238,11 +238,13 @@ impl<S: Store> Engine<S> {
             return Ok((current.lsn, Applied::Unchanged { record: record.clone() }));
         }
         let applied = Record::apply(change, stored);
-        let frees_space = |record: &Record| {
-            matches!(change, Change::Compact(_)) || self.accepts_deletes && record.may_be_deletion_of(stored)
+        let is_exempt = |record: &Record| {
+            let is_write_back = matches!(change, Change::Merge { is_write_back: true, .. });
+            matches!(change, Change::Compact(_))
+                || self.accepts_deletes && (is_write_back || record.may_be_deletion_of(stored))
         };
         let record = match (&applied, self.refusing) {
-            (Applied::Changed { record, .. }, Some(reason)) if !frees_space(record) => {
+            (Applied::Changed { record, .. }, Some(reason)) if !is_exempt(record) => {
                 return Ok((current.lsn, Applied::Refused(reason)));
             }
             (Applied::Changed { record, .. } | Applied::Adopted { record, changed: true, .. }, _) => record,

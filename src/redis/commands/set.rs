@@ -45,10 +45,7 @@ impl Set {
             (false, false) => Reply::OK,
         };
         if !is_skipped {
-            entry.set(self.stored);
-            if !self.keeps_expiry {
-                entry.set_expires(self.expires);
-            }
+            entry.overwrite(self.stored, if self.keeps_expiry { entry.expires() } else { self.expires });
         }
         Ok(reply)
     }

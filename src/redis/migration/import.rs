@@ -283,11 +283,10 @@ impl Copy {
         if value::may_be_held_lease(entry) {
             return Outcome::Skipped("the cluster's key holds a lease".to_owned());
         }
-        if has_same_expiry && entry.value() == Some(&self.stored) {
+        if has_same_expiry && entry.value() == Some(&self.stored) && !entry.has_siblings() {
             return Outcome::Unchanged;
         }
-        entry.set(self.stored.clone());
-        entry.set_expires(self.expires);
+        entry.overwrite(self.stored.clone(), self.expires);
         if entry.value().is_some() { Outcome::Written } else { Outcome::Vanished }
     }
 }

@@ -59,8 +59,11 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     };
     let span = |span: Option<Duration>| span.map(limit_span).transpose().map_err(|message| invalid(&message));
     check_combination(&options).map_err(invalid)?;
-    let Options { r, w, atomic, reverse, sloppy, via, deadline, ttl, condition, scenario, .. } = options;
+    let Options {
+        r, w, atomic: atomic_if_set, reverse, sloppy, via, deadline, ttl, condition, scenario, ..
+    } = options;
     let (key, sloppy, context) = (text(&key), sloppy == Some(true), scenario.context);
+    let atomic = atomic_if_set == Some(true);
     let reads_first = matches!(action, Action::Set(_));
     let repeat = scenario.once.clone().map(Repeat::Once).or(scenario.times.map(Repeat::Times));
     let repeat = repeat.filter(|_| !atomic);
@@ -87,7 +90,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             ClientOperation::Put { key, value, is_bulk, size, w, sloppy, context, ttl: span(ttl)?, condition }
         }
         Action::Delete => ClientOperation::Delete { key, w, sloppy, context, condition },
-        Action::Increment(number) => ClientOperation::Increment { key, number, w },
+        Action::Increment(number) => ClientOperation::Increment { key, number, w, sloppy },
         Action::Expire(_) => return Err(invalid("expire is not available in a scenario")),
         Action::MapPut { ref field, .. } | Action::MapRemove { ref field } => {
             let value = if let Action::MapPut { value, .. } = &action { Some(text(value)) } else { None };
@@ -99,7 +102,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             if from.iter().enumerate().any(|(at, name)| from[..at].contains(name)) {
                 return Err(invalid("from names a node twice"));
             }
-            ClientOperation::Get { key, r, atomic, from }
+            ClientOperation::Get { key, r, atomic: atomic_if_set, from }
         }
         Action::List if is_watch && (reverse || r != Level::Majority) => {
             return Err(invalid("a watch has no direction or consistency level"));
@@ -128,7 +131,7 @@ fn check_combination(options: &Options) -> Result<(), &'static str> {
     if !scenario.from.is_empty() && (via.is_some() || *r != Level::Majority) {
         return Err("a direct read has no coordinator or consistency level");
     }
-    if scenario.times.is_some() && scenario.once.is_some() && !atomic {
+    if scenario.times.is_some() && scenario.once.is_some() && *atomic != Some(true) {
         return Err("times cannot be combined with once");
     }
     if scenario.size > SIZE_MAX {

@@ -95,7 +95,7 @@ fn parses_every_element_of_the_language() {
     let StepAction::Request(get) = &steps[1].action else { panic!() };
     assert_eq!(
         get.operation,
-        ClientOperation::Get { key: "cart".into(), r: Level::Count(2), atomic: true, from: Vec::new() }
+        ClientOperation::Get { key: "cart".into(), r: Level::Count(2), atomic: Some(true), from: Vec::new() }
     );
     assert_eq!((get.deadline, get.via.as_deref()), (Duration::from_millis(1_500), Some("n1")));
     let values = ["apple".to_owned(), "two # words".to_owned()];

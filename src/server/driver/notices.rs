@@ -2,7 +2,7 @@
 
 use starling_core::id::NodeId;
 use starling_core::ring::version::{RingStage, VersionedRing};
-use starling_protocol::output::Notice;
+use starling_protocol::output::{Notice, Suspension};
 
 use super::{Driver, DriverState};
 use crate::RunError;
@@ -21,12 +21,16 @@ impl Driver {
                 tracing::info!(member = name(*member), ?health, "health changed")
             }
             Notice::Ring(ring) => log_ring(ring, name),
-            Notice::Amnesia => {
-                tracing::warn!(
-                    "switching to a new actor id: the clock jumped back, or another replica has a write of this \
-                     node that is missing here. This can happen without data loss if GC has just removed the record"
-                );
+            Notice::NewActor(Suspension::Routine) => {
+                tracing::info!("switching to a new actor id, after a ring change, tombstone GC or a rebuild")
             }
+            Notice::NewActor(Suspension::ClockJump) => {
+                tracing::warn!("switching to a new actor id, because the clock jumped back")
+            }
+            Notice::NewActor(Suspension::LostWrite) => tracing::warn!(
+                "switching to a new actor id, because another replica has a write of this node that is missing here; \
+                 check whether the disk honours fsync"
+            ),
             Notice::CorruptionFound { slots, why } => {
                 tracing::error!(
                     slots,

@@ -36,8 +36,8 @@ impl Operation {
             // A direct read is counted only on the replica that sends the values.
             Request::DirectRead(read) if read.wants_values => Operation::Get,
             Request::Write(write) => match write.mutation {
-                Mutation::Put { .. } | Mutation::Once { value: Some(_), .. } => Operation::Put,
-                Mutation::Delete { .. } | Mutation::Once { value: None, .. } => Operation::Delete,
+                Mutation::Put { .. } => Operation::Put,
+                Mutation::Delete { .. } => Operation::Delete,
                 Mutation::Map(_) => Operation::MapEdit,
                 Mutation::Increment { .. } => Operation::Increment,
                 Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => {

@@ -61,7 +61,7 @@ impl Disk {
     }
 
     /// Like [`look`](Disk::look), but neither decodes the record nor touches the cache.
-    pub(in super::super) fn peek(&self, key: &Bytes) -> Option<Option<StoredValue>> {
+    pub(crate) fn peek(&self, key: &Bytes) -> Option<Option<StoredValue>> {
         let Content::Open(engine) = &self.content else { return None };
         engine.peek(Slot::of_key(key), key).ok()
     }

@@ -7,18 +7,34 @@
 use std::time::Duration;
 
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::time::Moment;
+use starling_core::causality::{Dot, Record};
+use starling_core::time::{Moment, WallTime};
 use starling_protocol::storage::op::MetaKey::*;
 
 use crate::host::Host;
 
+/// How many pins, and how many context entries without a sibling, a record may keep. See `docs/design/repair-and-gc.md`.
+const SPARE_PINS: usize = 8;
+const SPARE_ENTRIES: usize = 11;
+
+/// Judges a record by its contents, not by the time at which the node thinks that GC is due.
+fn is_garbage(record: &Record, soon: WallTime) -> bool {
+    let is_spare = |entry: &Dot| record.siblings().iter().all(|sibling| sibling.dot.actor != entry.actor);
+    let has_spares =
+        record.pins() > SPARE_PINS || record.context().iter().filter(is_spare).count() > SPARE_ENTRIES;
+    record.shown_at(soon).values().is_empty()
+        || record.has_late_increments()
+        || has_spares && !record.is_register()
+}
+
 /// Reports the first piece of garbage on a host's disk. Values that expire within a minute count too.
 pub(crate) fn check(host: &mut Host, now: Moment) -> Option<Violation> {
     let soon = host.client_time(now).plus(Duration::from_secs(60));
-    let record = host.disk.records().into_iter().find_map(|(key, record)| {
-        let is_due = record.gone_from().into_iter().chain(record.due_time()).any(|at| at <= soon);
-        is_due.then(|| format!("{key:?}: {record:?}"))
-    });
+    let records = host.disk.records().into_iter();
+    let record = records
+        .filter(|(_, record)| is_garbage(record, soon))
+        .map(|(key, record)| format!("{key:?}: {record:?}"))
+        .next();
     let mut meta = host.disk.all_durable_meta().into_iter();
     let entry = meta.find(|(key, _)| matches!(key, HintHolders(_) | HintSuspects | SlotTable | GainedSlots));
     let garbage = record.or(entry.map(|(key, value)| format!("{key:?}: {value:x}")))?;

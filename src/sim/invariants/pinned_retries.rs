@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use starling_check::history::{Ending, History};
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Applied, Change, Dot, OperationId, Pin, Put, PutKind, Record, Sibling};
+use starling_core::causality::{Applied, Change, Dot, OperationId, Put, PutKind, Record, Sibling};
 use starling_core::time::Timestamp;
 
 /// The attempts of all writes.
@@ -20,7 +20,7 @@ pub struct PinnedRetries {
     values: BTreeSet<Dot>,
     /// The dots under which each operation has been stored. A bulk insert uses one operation for several keys.
     stored: BTreeMap<(OperationId, Bytes), BTreeSet<Dot>>,
-    /// The operations for which some coordinator has asked for a pin. The others need none.
+    /// The operations for which some replica was asked for a pin. The others need none.
     candidates: BTreeSet<OperationId>,
     /// The dots in the responses that came with a pin.
     pinned: BTreeSet<Dot>,
@@ -31,7 +31,11 @@ impl PinnedRetries {
     pub fn requested(&mut self, put: &Put) {
         self.operations.insert(put.dot, put.operation);
         self.values.extend(matches!(put.kind, PutKind::Value { .. }).then_some(put.dot));
-        self.candidates.extend(matches!(put.pin, Pin::IfRoom | Pin::Required).then_some(put.operation));
+    }
+
+    /// A replica is asked to pin an operation.
+    pub fn announced(&mut self, operation: OperationId) {
+        self.candidates.insert(operation);
     }
 
     /// A node sends a record to a replica.

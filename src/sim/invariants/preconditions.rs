@@ -5,16 +5,18 @@
 //! compares each output of one process with the messages that the process has received.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{Change, OperationId, PutKind};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
-use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{Answer, Level, Outcome, Request};
+use starling_core::time::{Moment, Now, WallTime};
+use starling_core::wire::client::{Answer, Level, Outcome, Request, Written};
 use starling_core::wire::gc::GcMessage::{Agreed, Commit, Propose};
 use starling_core::wire::gossip::Body;
+use starling_core::wire::keys::KeysMessage;
 use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
@@ -25,19 +27,42 @@ use crate::host::Host;
 use crate::trace::key_of_request;
 
 /// A description of the violation, if there is one.
-type Unmet = Option<&'static str>;
+pub(super) type Unmet = Option<&'static str>;
+
+/// Far more than skew and delays can explain.
+const TIME_AHEAD_MAX: Duration = Duration::from_secs(5);
+
+/// What another node has done for this one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Service {
+    /// It has returned its record, for a read or a promise.
+    Read,
+    /// It has acknowledged a record, or voted for one.
+    Stored,
+    /// It has acknowledged a record, but its node time is far ahead of this node's and the writer's.
+    StoredLater,
+    Hinted,
+}
+
+type Sends = BTreeMap<Service, (Moment, SlotDigest)>;
 
 /// The messages that one process has sent and received.
 #[derive(Default)]
 pub(crate) struct Preconditions {
-    /// The key of each request to other nodes, when it was last sent, and under which digest.
-    sent: BTreeMap<RequestId, (Bytes, Moment, SlotDigest)>,
+    /// The key of each request to other nodes, and when and under which digest it was last sent for each service.
+    sent: BTreeMap<RequestId, (Bytes, Sends)>,
     /// For each key, the latest of those requests that each node has served under each digest.
-    served: BTreeMap<Bytes, BTreeMap<(NodeId, u64), Moment>>,
+    served: BTreeMap<Bytes, BTreeMap<(NodeId, u64, Service), Moment>>,
     /// When a request for each key was last forwarded.
     forwarded: BTreeMap<Bytes, Moment>,
     /// When each write arrived, if it must read a majority and has yet to be applied.
     must_read: BTreeMap<OperationId, Option<Moment>>,
+    /// For each key, the latest estimate of node time that a write has carried, counted back to the start of the run.
+    estimates: BTreeMap<Bytes, WallTime>,
+    /// When the latest page of keys arrived from each node.
+    pages: BTreeMap<NodeId, Moment>,
+    /// The rings, levels and nodes of the listings that have been checked, since a check looks at every slot.
+    listing_quorums: BTreeSet<(u64, usize, Vec<NodeId>)>,
     agreed: BTreeSet<(Slot, GcEpoch, NodeId)>,
     /// The members that have replied to the boot claim, or that the operator has declared lost.
     confirmed: BTreeSet<NodeId>,
@@ -50,14 +75,23 @@ pub(crate) struct Preconditions {
 
 impl Preconditions {
     /// Called before the node handles an input. `replied` is the request that the input is a reply to.
-    pub(crate) fn input(&mut self, node: &Node, now: Moment, input: &Input, replied: Option<RequestId>) {
+    pub(crate) fn input(
+        &mut self,
+        node: &Node,
+        (now, clocks): (Moment, Now),
+        input: &Input,
+        replied: Option<RequestId>,
+    ) {
         self.refused = slot_to_refuse(node, input);
         self.is_serving_a_forward = matches!(input, Input::Peer { message: Forward { .. }, .. });
         match input {
             Input::Client { request: Request::Write(write), .. }
             | Input::Peer { message: Forward { ask: Request::Write(write), .. }, .. } => {
-                let must_read =
-                    write.attempt > 1 && !write.mutation.is_increment() || write.mutation.is_blind_delete();
+                if let Some(sent) = write.sent {
+                    let at_start = self.estimates.entry(write.key.clone()).or_default();
+                    *at_start = sent.minus(now.since(Moment::default())).max(*at_start);
+                }
+                let must_read = write.attempt > 1 && !write.mutation.is_increment();
                 self.must_read.entry(write.operation).or_insert(Some(now)).take_if(|_| !must_read);
             }
             Input::Client { request: Request::Ring(request), .. } => {
@@ -66,15 +100,38 @@ impl Preconditions {
             &Input::Peer { from, message: Gc(Agreed { slot, epoch, .. }) } => {
                 self.agreed.insert((slot, epoch, from));
             }
+            Input::Peer { from, message: Keys(KeysMessage::Page { .. }) } => {
+                _ = self.pages.insert(*from, now)
+            }
             Input::Peer { from, message: Gossip(gossip) } => {
                 self.confirmed.extend(matches!(gossip.body, Body::Known { .. }).then_some(*from));
                 self.note_time(*from, gossip.time);
             }
             Input::Peer { from, message } if !matches!(message, Refused { .. }) => {
-                let Some((key, at, digest)) = replied.and_then(|id| self.sent.get(&id)) else { return };
-                let served =
-                    self.served.entry(key.clone()).or_default().entry((*from, digest.0)).or_default();
-                *served = (*at).max(*served);
+                let Some((key, sent)) = replied.and_then(|id| self.sent.get(&id)) else { return };
+                let estimate =
+                    self.estimates.get(key).map(|at_start| at_start.plus(now.since(Moment::default())));
+                let latest =
+                    node.membership().time(clocks).now.max(estimate.unwrap_or_default()).plus(TIME_AHEAD_MAX);
+                let is_later = matches!(message, Stored { time: Some(time), .. } if *time > latest);
+                let services: &[Service] = match message {
+                    Stored { .. } => &[Service::Stored],
+                    Hinted { .. } => &[Service::Hinted],
+                    Fetched { record: Some(record), .. } if record.is_settled() => {
+                        &[Service::Read, Service::Stored]
+                    }
+                    _ => &[Service::Read],
+                };
+                for (service, (at, digest)) in sent.iter().filter(|(service, _)| services.contains(service)) {
+                    let service = if is_later { Service::StoredLater } else { *service };
+                    let served = self
+                        .served
+                        .entry(key.clone())
+                        .or_default()
+                        .entry((*from, digest.0, service))
+                        .or_default();
+                    *served = (*at).max(*served);
+                }
             }
             _ => {}
         }
@@ -87,7 +144,16 @@ impl Preconditions {
             Fetch { request, key, digest, .. }
             | Replicate { request, key, digest, .. }
             | Hint { request, key, digest, .. } => {
-                _ = self.sent.insert(*request, (key.clone(), now, *digest))
+                let service = match message {
+                    Hint { .. } => Service::Hinted,
+                    Replicate { record, .. } if !record.is_unsettled() => Service::Stored,
+                    _ => Service::Read,
+                };
+                self.sent
+                    .entry(*request)
+                    .or_insert_with(|| (key.clone(), BTreeMap::new()))
+                    .1
+                    .insert(service, (now, *digest));
             }
             Forward { .. } if self.is_serving_a_forward => return Some("forwards a forwarded request"),
             Forward { ask, .. } => _ = self.forwarded.insert(key_of_request(ask)?.clone(), now),
@@ -105,10 +171,38 @@ impl Preconditions {
     }
 
     /// Checks the response to a request that arrived at `since`.
-    pub(crate) fn check_answer(&self, node: &Node, since: Moment, ask: &Request, answer: &Answer) -> Unmet {
+    pub(crate) fn check_answer(
+        &mut self,
+        node: &Node,
+        since: Moment,
+        ask: &Request,
+        answer: &Answer,
+    ) -> Unmet {
+        if let (Request::ListKeys(ask), Answer::Keys(_)) = (ask, answer) {
+            let recent = self.pages.iter().filter(|(_, at)| **at >= since).map(|(id, _)| *id);
+            let (nodes, view) = (Vec::from_iter(recent.chain([node.id()])), node.ring_view()?);
+            if !self.listing_quorums.insert((view.digest().0, ask.r.of(usize::MAX), nodes.clone())) {
+                return None;
+            }
+            let is_short = Slot::all().any(|slot| {
+                let replicas = view.ring().replicas_of(slot);
+                count(&nodes, replicas) < ask.r.of(replicas.len())
+            });
+            return is_short.then_some("lists keys without a quorum of every slot");
+        }
         let key = key_of_request(ask).filter(|key| self.forwarded.get(*key) < Some(&since))?;
-        let (slot, nodes) = (node.ring_view()?.slot(Slot::of_key(key)), self.nodes_since(node, key, since));
+        let slot = node.ring_view()?.slot(Slot::of_key(key));
         let (old, new) = (slot.quorum_sets().next()?, slot.quorum_sets().last()?);
+        // Only an acknowledgement counts for a write, not a reply to the read before it.
+        let services: &[Service] = match (ask, answer) {
+            (_, Answer::Written(Written { found: Some(_), .. }) | Answer::Read(_)) => {
+                &[Service::Read, Service::Stored, Service::StoredLater]
+            }
+            // A coordinator that has lost time would let the value expire early.
+            (Request::Write(write), _) if write.mutation.ttl().is_some() => &[Service::Stored],
+            _ => &[Service::Stored, Service::StoredLater],
+        };
+        let nodes = self.nodes_since(node, key, since, services);
         let has =
             |level: Level, set: &[NodeId], hints: usize| count(&nodes, set) + hints >= level.of(set.len());
         let is_allowed = match (ask, answer) {
@@ -118,15 +212,18 @@ impl Preconditions {
                     |r: Level| has(r, old, 0) && (has(r, new, 0) || 2 * r.of(old.len()) <= old.len());
                 // After a ring change, a write-back or ballot that ends the read restarts, but needs only a majority.
                 let mut served = self.served.get(key).into_iter().flatten();
-                let has_restarted = served.any(|((_, digest), at)| *digest != slot.digest.0 && *at >= since);
+                let has_restarted =
+                    served.any(|((_, digest, _), at)| *digest != slot.digest.0 && *at >= since);
                 has_both(read.r) || has_restarted && has_both(Level::Majority)
             }
             // A coordinator answers the repetition of an increment from memory.
             (Request::Write(write), _) if write.mutation.is_increment() && write.attempt > 1 => true,
             (Request::Write(write), Answer::Written(answer)) if answer.outcome == Outcome::Committed => {
-                let is_plain = !write.mutation.is_conditional() && !write.mutation.is_blind_delete();
+                let is_plain = !write.mutation.is_conditional();
                 let w = if answer.found.is_some() { Level::Majority } else { write.w };
-                let hints = nodes.iter().filter(|id| write.sloppy && !slot.is_replica(**id)).count();
+                // The client checks that it has asked for a sloppy quorum; see `History::note_quorum`.
+                let holders = self.nodes_since(node, key, since, &[Service::Hinted]);
+                let hints = holders.iter().filter(|id| write.sloppy && !slot.is_replica(**id)).count();
                 [old, new].iter().all(|set| has(w, set, hints) && (is_plain || has(Level::Majority, set, 0)))
             }
             (_, Answer::Direct(Some(_))) => node.slots().status(slot.slot) == Readable && old == new,
@@ -151,7 +248,7 @@ impl Preconditions {
                     return (2 * late.count() >= set.len()).then_some("drops entries too early");
                 }
                 let since = self.must_read.get_mut(&put.operation)?.take()?;
-                let nodes = self.nodes_since(node, key, since);
+                let nodes = self.nodes_since(node, key, since, &[Service::Read]);
                 if sets.any(|set| 2 * count(&nodes, set) <= set.len()) {
                     return Some("applies a write before reading a majority");
                 }
@@ -178,11 +275,13 @@ impl Preconditions {
     }
 
     /// This node, and those that have served a request that it sent after `since` under the key's current digest.
-    fn nodes_since(&self, node: &Node, key: &Bytes, since: Moment) -> Vec<NodeId> {
+    fn nodes_since(&self, node: &Node, key: &Bytes, since: Moment, services: &[Service]) -> Vec<NodeId> {
         let current = node.ring_view().map(|view| view.slot(Slot::of_key(key)).digest.0);
         let served = self.served.get(key).into_iter().flatten();
-        let recent = served.filter(|((_, digest), at)| Some(*digest) == current && **at >= since);
-        recent.map(|((id, _), _)| *id).chain([node.id()]).collect()
+        let recent = served.filter(|((_, digest, service), at)| {
+            Some(*digest) == current && services.contains(service) && **at >= since
+        });
+        recent.map(|((id, ..), _)| *id).chain([node.id()]).collect()
     }
 }
 

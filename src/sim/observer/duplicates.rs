@@ -31,7 +31,7 @@ impl Observer {
                 self.duplicate_puts.insert(ticket, (key, ExecutedWrite::from(put)));
             }
             Change::Merge { record, .. } => _ = self.key_writes[key].add_state(&RecordSummary::of(record)),
-            Change::Compact(_) => {}
+            Change::Announce(_) | Change::Compact(_) => {}
         }
     }
 

@@ -46,6 +46,7 @@ fn answer(available: bool, shown: &Record) -> Answer {
 
 fn write_request(put: &Put) -> Request {
     Request::Write(Write {
+        is_keyed: false,
         key: KEY,
         mutation: Mutation::plain(put.value().cloned(), None),
         operation: put.operation,
@@ -100,7 +101,12 @@ impl Scene {
     }
 
     fn merges(&mut self, host: usize, other: &Record, result: &Record) {
-        let change = Change::Merge { record: other.clone(), own: Actor(9), age: RecordAge::default() };
+        let change = Change::Merge {
+            is_write_back: false,
+            record: other.clone(),
+            own: Actor(9),
+            age: RecordAge::default(),
+        };
         self.changes(host, change, Applied::Changed { record: result.clone(), amnesia: false });
     }
 
@@ -316,7 +322,7 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
     for (reads_again, reported) in [(false, vec![Invariant::ExactSiblings]), (true, Vec::new())] {
         let mut scene = Scene::new();
         let (session, replica) = (SessionId(1), NodeId(2));
-        let request = Request::Read(Read { atomic: true, ..Read::new(KEY, Level::One) });
+        let request = Request::Read(Read { atomic: Some(true), ..Read::new(KEY, Level::One) });
         scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request });
         scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(5)), None);
         scene.happens(0, Input::Deadline);

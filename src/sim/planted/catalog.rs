@@ -359,7 +359,7 @@ entries! {
     ReadableBeforeRebuild {
         name: "a replica becomes readable as soon as the others know of its data loss, before the rebuild",
         seen_in: OWN,
-        profile: profiles::LOST_DISKS,
+        profile: profiles::LOST_COPIES,
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
     }

@@ -88,6 +88,16 @@ pub(super) const LOST_DISKS: Profile = Profile {
     ..SWARM
 };
 
+/// A committed write is often on only two replicas when one of them loses its disk.
+pub(super) const LOST_COPIES: Profile = Profile {
+    description: "3 nodes, 20 keys; a slow network that loses a third of the messages; crashes, 30% of which lose the disk",
+    faults: |swarm| {
+        (LOST_DISKS.faults)(swarm);
+        swarm.conditions.loss_per_mille = 300;
+    },
+    ..LOST_DISKS
+};
+
 /// Five replicas, two of which may lose their disks at the same time.
 pub(super) const OVERLAPPING_LOSSES: Profile = Profile {
     description: "5 nodes, 5 replicas, 20 keys, a third of the writes blind; a slow network with 25% message \

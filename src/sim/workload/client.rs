@@ -13,7 +13,7 @@ use starling_client::{Client, ConnectError, Deadlines, Put};
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{Level, Mutation, ReadAnswer};
+use starling_core::wire::client::{Level, Mutation, Outcome, ReadAnswer, Written};
 
 use super::{Phase, Run, Workload};
 use crate::platform::{ClientPlatform, Route};
@@ -168,10 +168,19 @@ impl SimClient {
         Rc::clone(&self.run.required)
     }
 
-    /// A write with a strict majority quorum.
+    /// A write with the default options.
     pub(super) fn write(&self, key: &Bytes, mutation: Mutation) -> Put {
-        let (ttl, put) = (mutation.ttl(), self.client.write(key.clone(), mutation).strict());
+        let (ttl, put) = (mutation.ttl(), self.client.write(key.clone(), mutation));
         if let Some(ttl) = ttl { put.ttl(ttl) } else { put }
+    }
+
+    /// Runs a write at this level, and checks the quorum that its response names.
+    pub(super) async fn send(&self, key: &Bytes, put: Put, w: Level, sloppy: bool) -> Written {
+        let written = if sloppy { put.w(w).sloppy() } else { put.w(w) }.answer().await;
+        if written.outcome == Outcome::Committed && written.found.is_none() && !sloppy {
+            self.history().note_quorum(key, self.now(), w, written.acks.len());
+        }
+        written
     }
 
     /// Reads a key. Only clients that leave routing to the library may read directly from the replicas.
@@ -183,7 +192,9 @@ impl SimClient {
 
     /// Like [`get`](SimClient::get), with the default options. Returns `None` if the read fails.
     pub(super) async fn read(&self, key: &Bytes, r: Level, atomic: bool) -> Option<ReadAnswer> {
-        self.get(key, r, atomic).await.ok().map(ReadAnswer::from)
+        let reading = self.get(key, r, atomic).await.ok()?;
+        self.history().note_quorum(key, self.now(), r, reading.replies().len());
+        Some(reading.into())
     }
 }
 

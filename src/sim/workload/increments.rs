@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_check::history::{Counter, INCREMENTS_MAX, Increment, Sum};
 use starling_client::WriteError;
-use starling_core::wire::client::{Level, Mutation, Outcome};
+use starling_core::wire::client::{Level, Outcome};
 
 use super::{Phase, SimClient};
 
@@ -75,8 +75,10 @@ async fn increment(sim: &mut SimClient, mut kind: Kind) {
     };
     let by = place.map_or(0, Counter::number);
     let outcome = match kind {
-        Kind::Zero | Kind::Strict => sim.write(&key, Mutation::Increment { by }).answer().await.outcome,
-        Kind::Weak => sim.write(&key, Mutation::Increment { by }).w(Level::One).answer().await.outcome,
+        Kind::Zero | Kind::Strict => {
+            sim.send(&key, sim.client.increment(&key, by), Level::Majority, false).await.outcome
+        }
+        Kind::Weak => sim.send(&key, sim.client.increment(&key, by), Level::One, false).await.outcome,
         Kind::Atomic => match sim.client.atomic(key).increment(by, None).await {
             Ok(_) => Outcome::Committed,
             Err(WriteError::NotApplied { .. }) => Outcome::NotApplied,
@@ -92,7 +94,7 @@ async fn increment(sim: &mut SimClient, mut kind: Kind) {
 async fn delete(sim: &SimClient, index: usize) {
     let key = sim.history().counters[index].key.clone();
     sim.history().counters[index].deletions.push(Increment { started: sim.now(), ..Increment::default() });
-    let written = sim.write(&key, Mutation::Delete { context: None }).answer().await;
+    let written = sim.send(&key, sim.client.delete(&key), Level::Majority, false).await;
     if let Some(deletion) = sim.history().counters[index].deletions.last_mut() {
         (deletion.outcome, deletion.ended) = (written.outcome, sim.now());
     }

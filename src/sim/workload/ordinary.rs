@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_check::exemptions::Exemption;
 use starling_check::history::{Action, Basis, Ending, FinalReads, Operation, Seen, WriteId};
-use starling_client::Put;
+use starling_client::{Put, UpdateError, Updated, WriteError};
 use starling_core::causality::{ContextToken, OperationId};
 use starling_core::config::Limits;
 use starling_core::time::Moment;
@@ -27,6 +27,12 @@ pub(super) enum Step {
     Delete,
     /// A delete without a context.
     Sweep,
+    /// A put that reads its own context.
+    Set,
+    /// A read-modify-write that the library runs.
+    Update,
+    /// A delete of the prefix that only this key has.
+    DeletePrefix,
     /// A put with an invalid context, which must be refused.
     PutWrong,
     /// Fetches the records of all replicas until they are equal.
@@ -84,14 +90,22 @@ impl Ordinary {
         let (Profile { keys, weights, .. }, rng) = (&self.profile, &mut self.sim.rng);
         // Draw an upper bound first, so that low-numbered keys are used more often.
         let bound = rng.below(u64::from(*keys)) + 1;
-        let key = crowded_slots::name(rng.below(bound), self.profile.page_keys.is_some());
+        let name = |number| crowded_slots::name(number, self.profile.page_keys.is_some());
+        let key = name(rng.below(bound));
         let (drawn, mut sum) = (rng.below(weights.iter().sum()), 0);
         let choice = weights.iter().position(|weight| {
             sum += weight;
             drawn < sum
         });
         let (knows, read) = (self.held.borrow().contains_key(&key), Step::Read(Level::Majority));
+        // The history has no dots for an update's own reads, which the checks of lower levels would need.
+        let is_variant = rng.chance(250);
+        let is_only_match =
+            || (0..u64::from(*keys)).map(name).filter(|other| other.starts_with(&key)).count() == 1;
         match choice {
+            Some(1) if is_variant && self.profile.odd_level_per_mille == 0 => (key, Step::Update, None),
+            Some(2) if is_variant => (key, Step::Set, None),
+            Some(5) if is_variant && is_only_match() => (key, Step::DeletePrefix, None),
             Some(1) => (key, read, Some(Step::Put)),
             Some(2) => (key, Step::PutBlind, None),
             Some(3) if knows => (key, Step::Put, None),
@@ -108,7 +122,9 @@ impl Ordinary {
         match step {
             Step::Read(r) => self.read(key, r).await,
             Step::Compare => self.compare(key).await,
-            Step::Put | Step::PutBlind | Step::Delete | Step::Sweep | Step::PutWrong => {
+            Step::Update => self.update(key).await,
+            Step::DeletePrefix => self.delete_prefix(key).await,
+            Step::Put | Step::PutBlind | Step::Set | Step::Delete | Step::Sweep | Step::PutWrong => {
                 self.write(key, step).await
             }
         }
@@ -117,12 +133,20 @@ impl Ordinary {
     async fn read(&mut self, key: &Bytes, r: Level) -> bool {
         let is_final = r == Level::All && self.must_succeed_by.is_some();
         let r = if r == Level::Majority { self.draw_level() } else { r };
-        let atomic = self.draw_option(self.profile.atomic_per_mille);
+        let chosen = match self.draw_option(self.profile.atomic_per_mille) {
+            true => Some(true),
+            false => (self.level.is_none() && self.draw_option(self.profile.odd_level_per_mille / 2))
+                .then_some(false),
+        };
+        let atomic = chosen.unwrap_or(self.sim.history().is_majority(r));
         let (index, (deadline, attempts)) = (self.begin(key, Action::Read { r, atomic }), self.limits());
-        let Ok(reading) = self.sim.get(key, r, atomic).deadline(deadline).attempts(attempts).await else {
+        let Ok(reading) =
+            self.sim.get(key, r, false).atomic_if_set(chosen).deadline(deadline).attempts(attempts).await
+        else {
             self.end(Ending::Unavailable);
             return false;
         };
+        self.sim.history().note_quorum(key, self.sim.now(), r, reading.replies().len());
         let read = ReadAnswer::from(reading);
         let seen = Seen::of(&read.values, read.deleted);
         match read.context {
@@ -142,22 +166,18 @@ impl Ordinary {
     }
 
     async fn write(&mut self, key: &Bytes, step: Step) -> bool {
-        self.sim.run.writes.update(|writes| writes + 1);
-        let (id, deletes) = (WriteId(self.sim.run.writes.get()), matches!(step, Step::Delete | Step::Sweep));
+        let (id, deletes) = (self.next_write(), matches!(step, Step::Delete | Step::Sweep));
         let sent = self.held.borrow().get(key).filter(|_| matches!(step, Step::Put | Step::Delete)).cloned();
         let (basis, context) = match &sent {
             _ if step == Step::PutWrong => (Basis::Nothing, Some(self.wrong_token(key))),
             Some(held) => (Basis::Shown(held.shown.clone()), Some(held.token.clone())),
-            None if deletes => (Basis::CurrentValues, None),
+            None if deletes || step == Step::Set => (Basis::CurrentValues, None),
             None => (Basis::Shown(BTreeSet::new()), None),
         };
         let (w, sloppy) = (self.draw_level(), self.draw_option(self.profile.sloppy_per_mille));
         let is_keyed = self.profile.keyed_per_mille > 0 && self.draw_option(self.profile.keyed_per_mille);
-        // A third of the other deletes are blind too.
-        let is_blind = basis == Basis::CurrentValues && (is_keyed || id.0.is_multiple_of(3));
         let action = match basis {
-            _ if is_blind => Action::Write { id, deletes, basis: Basis::Blind, w, sloppy },
-            Basis::CurrentValues if sloppy || w != Level::All => {
+            Basis::CurrentValues if deletes && (sloppy || w != Level::All) => {
                 Action::Write { id, deletes, basis, w: Level::Majority, sloppy: false }
             }
             _ => Action::Write { id, deletes, basis, w, sloppy },
@@ -165,12 +185,11 @@ impl Ordinary {
         let index = self.begin(key, action);
         let (deadline, attempts) = self.limits();
         let value = (!deletes).then(|| id.to_sized_value(self.sim.run.value_size));
-        let put = self.sim.write(key, Mutation::plain(value, context));
-        let put = if sloppy { put.sloppy() } else { put };
-        let put = if is_blind { put.blind() } else { put }.w(w).deadline(deadline);
+        let put = self.sim.write(key, Mutation::plain(value, context)).deadline(deadline);
+        let put = if step == Step::Set { put.replacing_current() } else { put };
         let written = match is_keyed {
-            true => self.repeat_with_key(put, attempts).await,
-            false => put.attempts(attempts).answer().await,
+            true => self.repeat_with_key(key, put, (w, sloppy), attempts).await,
+            false => self.sim.send(key, put.attempts(attempts), w, sloppy).await,
         };
         if written.outcome == Outcome::Committed {
             self.remember(key, (!deletes).then_some(id), sent, &written);
@@ -179,23 +198,87 @@ impl Ordinary {
             return true;
         }
         self.end(if written.outcome == Outcome::Unknown { Ending::Unknown } else { Ending::NotApplied });
-        let is_excused = written.problem.is_some_and(|problem| self.is_full(problem.code));
-        if is_excused {
-            let history = &mut *self.sim.history();
-            history
-                .excused
-                .extend(history.operations[index].must_succeed_by.take().map(|_| Exemption::LowLimits));
-        }
-        is_excused
+        let history = &mut *self.sim.history();
+        // Operations from before a long step back fill the deduplication window, so every retry is refused.
+        let has_stepped = !history.retries_are_exact && !history.time_steps.is_empty();
+        let excuse = match written.problem {
+            Some(problem) if self.is_full(problem.code) => Exemption::LowLimits,
+            _ if written.outcome == Outcome::Unknown && has_stepped => Exemption::WideSkew,
+            _ => return false,
+        };
+        history.excused.extend(history.operations[index].must_succeed_by.take().map(|_| excuse));
+        true
+    }
+
+    /// Runs `update` or `update_merging`. Each round is a write in the history. Only the last has a known outcome.
+    async fn update(&mut self, key: &Bytes) -> bool {
+        let (client, merges) = (self.sim.client.clone(), self.sim.rng.chance(300));
+        let this = RefCell::new(&mut *self);
+        let round = |values: &[Bytes]| {
+            let mut this = this.borrow_mut();
+            let (id, shown) =
+                (this.next_write(), values.iter().filter_map(|value| WriteId::of_value(value)).collect());
+            this.end(Ending::Unknown);
+            this.begin(
+                key,
+                Action::Write {
+                    id,
+                    deletes: false,
+                    basis: Basis::Shown(shown),
+                    w: Level::Majority,
+                    sloppy: false,
+                },
+            );
+            id.to_sized_value(this.sim.run.value_size)
+        };
+        // `change` gets the result of `merge`, if that has run.
+        let change = |value: Option<Bytes>| match value {
+            Some(merged) if this.borrow().open.is_some() => merged,
+            value => round(value.as_slice()),
+        };
+        let result = if merges {
+            client.update_merging(key, round, change).await
+        } else {
+            client.update(key, round).await
+        };
+        self.end(match &result {
+            Ok(Updated::Written(receipt)) => Ending::Committed(receipt.dot),
+            Err(UpdateError::Write(WriteError::NotApplied { .. })) => Ending::NotApplied,
+            _ => Ending::Unknown,
+        });
+        result.is_ok()
+    }
+
+    async fn delete_prefix(&mut self, key: &Bytes) -> bool {
+        let (id, basis) = (self.next_write(), Basis::CurrentValues);
+        self.begin(key, Action::Write { id, deletes: true, basis, w: Level::Majority, sloppy: false });
+        let result = self.sim.client.delete_prefix(key).await;
+        self.end(match &result {
+            Ok(done) if done.deleted > 0 => Ending::Committed(None),
+            Err(error) if error.deleted + error.unknown > 0 => Ending::Unknown,
+            _ => Ending::NotApplied,
+        });
+        result.is_ok()
+    }
+
+    fn next_write(&self) -> WriteId {
+        self.sim.run.writes.update(|writes| writes + 1);
+        WriteId(self.sim.run.writes.get())
     }
 
     /// Sends a write as an HTTP client would: each attempt is a new request with the same idempotency key.
-    async fn repeat_with_key(&mut self, put: Put, requests: u32) -> Written {
+    async fn repeat_with_key(
+        &mut self,
+        key: &Bytes,
+        put: Put,
+        (w, sloppy): (Level, bool),
+        requests: u32,
+    ) -> Written {
         let operation = OperationId { started: self.sim.client.node_time(), nonce: self.sim.rng.bits() };
         let put = put.idempotency_key(operation).attempts(1);
-        let mut written = put.clone().answer().await;
+        let mut written = self.sim.send(key, put.clone(), w, sloppy).await;
         for _ in (1..requests).take(if written.outcome == Outcome::Unknown { 3 } else { 0 }) {
-            let again = put.clone().answer().await;
+            let again = self.sim.send(key, put.clone(), w, sloppy).await;
             if again.outcome == Outcome::Committed {
                 written = again;
                 break;

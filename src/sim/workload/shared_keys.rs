@@ -61,7 +61,7 @@ pub(super) async fn run(
     let _required = sharer.sim.enter(Phase::Final).await;
     let keys = if does_final_reads { sharer.sim.history().shared_keys.len() } else { 0 };
     for key in 0..keys {
-        let read = || (SharedAction::Read { atomic: true }, Call::Read { r: Level::All, atomic: true });
+        let read = || (SharedAction::Read, Call::Read { r: Level::All, atomic: true });
         while sharer.execute(key, read()).await != Outcome::Committed {
             sharer.sim.pause(BEAT).await;
         }
@@ -91,8 +91,8 @@ impl Sharer {
                 let answer = self.sim.read(&name, r, atomic).await;
                 self.record_read(key, index, answer)
             }
-            Call::DirectRead { atomic } => {
-                let answer = direct_reads::read(&mut self.sim, &name, atomic).await;
+            Call::DirectRead => {
+                let answer = direct_reads::read(&mut self.sim, &name, true).await;
                 self.record_read(key, index, answer)
             }
             Call::Insert(value) => {
@@ -104,13 +104,16 @@ impl Sharer {
             }
             Call::Write(mutation) => {
                 let write = self.sim.write(&name, mutation);
-                let is_blind = action == SharedAction::Delete(Replaces::Everything);
-                let written = if is_blind { write.blind() } else { write }.answer().await;
+                let is_set = matches!(action, SharedAction::Put { replaces: Replaces::ReadBy(_), .. });
+                let write = if is_set { write.replacing_current() } else { write };
+                let written = self.sim.send(&name, write, Level::Majority, false).await;
                 if written.found.is_some() { Outcome::NotApplied } else { written.outcome }
             }
         };
         let operation = &mut self.sim.history().shared_keys[key].operations[index];
-        if let SharedAction::Delete(Replaces::ReadBy(time)) = &mut operation.action {
+        if let SharedAction::Delete(Replaces::ReadBy(time))
+        | SharedAction::Put { replaces: Replaces::ReadBy(time), .. } = &mut operation.action
+        {
             *time = self.sim.now();
         }
         if outcome != Outcome::Unknown {

@@ -7,7 +7,7 @@ use starling_check::invariants::{Invariant, Violation};
 use starling_core::causality::{Change, Dot};
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::slot::Slot;
-use starling_core::time::Moment;
+use starling_core::time::{Moment, Now};
 use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::client::{Answer, Outcome, Request, Written};
 use starling_core::wire::insert::InsertMessage;
@@ -18,6 +18,7 @@ use starling_protocol::output::Output;
 use starling_protocol::storage::op::{DiskRequest, Ticket};
 
 use super::output_checks::OutputChecks;
+use crate::disk::Disk;
 use crate::host::{self, Host};
 use crate::hosts::Hosts;
 use crate::invariants::bounds;
@@ -71,15 +72,15 @@ impl Checkers {
     pub(super) fn input(
         &mut self,
         index: usize,
-        node: &Node,
-        now: Moment,
+        (node, disk): (&Node, &Disk),
+        (now, clocks): (Moment, Now),
         input: &Input,
     ) -> Option<Admission> {
         if let Some(view) = node.ring_view() {
             self.observer.set_replica_count(view.fewest_replicas());
         }
         self.violations.extend(node.ring().and_then(|ring| self.rings.check(index, ring)));
-        self.outputs.entry(index).or_default().input(node, now, input);
+        self.outputs.entry(index).or_default().input((node, disk), (now, clocks), input);
         self.observer.input(index, now, input, &mut self.dots);
         let Input::Client { session, id, request, .. } = input else { return None };
         matches!(request, Request::Write(_) | Request::Read(_) | Request::Explain { .. })
@@ -208,6 +209,9 @@ impl Checkers {
         }
         if let DiskRequest::Update { change: Change::Put(put), .. } = request {
             self.pins.requested(put);
+        }
+        if let DiskRequest::Update { change: Change::Announce(announcement), .. } = request {
+            self.pins.announced(announcement.operation);
         }
         if let DiskRequest::Update { key, change: Change::Compact(round), .. } = request
             && let Some(Ok(stored)) = hosts[index].disk.peek(key).flatten().map(|value| value.open(key))

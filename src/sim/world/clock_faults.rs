@@ -41,12 +41,7 @@ pub(super) fn jump(cluster: &mut Cluster, host: usize, by_ms: i64) {
 }
 
 /// Pauses the machine with the one wrong clock. Does nothing if it may hold half of a key's replicas.
-pub(super) fn pause_virtual_machine(
-    cluster: &mut Cluster,
-    history: &mut History,
-    span: Duration,
-    is_corrected: bool,
-) {
+pub(super) fn pause_virtual_machine(cluster: &mut Cluster, span: Duration, is_corrected: bool) {
     let is_minority = cluster.hosts.len() >= 3
         && cluster.fewest_replicas() >= 3
         && (!cluster.hosts.zones_are_machines || cluster.replicas.get() == 3);
@@ -54,7 +49,6 @@ pub(super) fn pause_virtual_machine(
         cluster.note(|| format!("the clocks of {} stop", host::name(host)));
         cluster.hosts[host].clock.stop(cluster.queue.now(), is_corrected);
         cluster.pause(host, span);
-        history.vm_pauses.push((cluster.now(), cluster.now() + span));
     }
 }
 

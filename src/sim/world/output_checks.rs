@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::id::RequestId;
 use starling_core::ring::view::{RingView, SlotDigest};
-use starling_core::time::Moment;
+use starling_core::time::{Moment, Now};
 use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_core::wire::{insert::InsertMessage, ring::RingMessage::*};
 use starling_protocol::output::{Destination, Output};
 use starling_protocol::{input::Input, node::Node};
 
+use crate::disk::Disk;
 use crate::host::Host;
-use crate::invariants::{durable_outputs::*, preconditions::Preconditions};
+use crate::invariants::{durable_outputs::*, preconditions::Preconditions, replica_replies::ReplicaReplies};
 use crate::observer::{Observer, Origin};
 use crate::trace::{key_of, key_of_request};
 
@@ -22,13 +23,19 @@ pub(super) struct OutputChecks {
     /// The unanswered requests, and when they arrived.
     requests: BTreeMap<Origin, (Moment, Input)>,
     preconditions: Preconditions,
+    replies: ReplicaReplies,
     /// The node's digest of the ring before the current input.
     digest: Option<SlotDigest>,
 }
 
 impl OutputChecks {
     /// Called before the node handles an input.
-    pub(super) fn input(&mut self, node: &Node, now: Moment, input: &Input) {
+    pub(super) fn input(
+        &mut self,
+        (node, disk): (&Node, &Disk),
+        (now, clocks): (Moment, Now),
+        input: &Input,
+    ) {
         let (origin, replied) = match input {
             Input::Client { session, id, .. } => (Some(Origin::Client(*session, *id)), None),
             Input::Peer { from, message } => {
@@ -39,7 +46,8 @@ impl OutputChecks {
         if let Some(origin) = origin {
             self.requests.entry(origin).or_insert_with(|| (now, input.clone()));
         }
-        self.preconditions.input(node, now, input, replied);
+        self.preconditions.input(node, (now, clocks), input, replied);
+        self.replies.input(node, disk, input);
         self.digest = node.ring_view().map(RingView::digest);
     }
 
@@ -68,14 +76,22 @@ impl OutputChecks {
                     key = key_of(request).cloned();
                 }
                 is_early |= is_early_message(node, disk, to, message);
-                unmet = self.preconditions.check_message(host, now, message);
+                let request = asked.as_ref().map(|(_, request)| request);
+                let wrong_reply =
+                    to.and_then(|to| self.replies.check_message(node, disk, to, request, message));
+                unmet = self.preconditions.check_message(host, now, message).or(wrong_reply);
                 response =
                     asked.zip(if let Forwarded { answer, .. } = message { Some(answer) } else { None });
             }
             Output::Respond { session, id, answer } => {
                 response = self.requests.remove(&Origin::Client(*session, *id)).zip(Some(answer))
             }
-            Output::Disk { request, .. } => unmet = self.preconditions.check_disk_request(host, now, request),
+            Output::Disk { request, .. } => {
+                unmet = self
+                    .preconditions
+                    .check_disk_request(host, now, request)
+                    .or(self.replies.check_disk_request(request));
+            }
             Output::Notice(_) => {}
         }
         if let Some(((since, input), answer)) = response
@@ -85,7 +101,10 @@ impl OutputChecks {
             key = key_of_request(ask).cloned();
             is_early |=
                 key.as_ref().is_some_and(|key| is_early_answer(node.id(), disk, observer, key, answer));
-            unmet = self.preconditions.check_answer(node, since, ask, answer);
+            unmet = self
+                .preconditions
+                .check_answer(node, since, ask, answer)
+                .or_else(|| ReplicaReplies::check_answer(node, disk, ask, answer));
         }
         // If the input has changed the ring, the output may date from before that.
         let unmet = unmet.filter(|_| self.digest == node.ring_view().map(RingView::digest));

@@ -99,7 +99,7 @@ pub(super) fn handle_notice(
         }
         Notice::Issued(dot) => cluster.checkers.issued(index, *dot),
         Notice::DeletesExpired(_, operation) => cluster.checkers.observer.started_write(index, *operation),
-        Notice::Amnesia => cluster.counts.amnesia += 1,
+        Notice::NewActor(_) => cluster.counts.amnesia += 1,
         Notice::Stopped => stopped(cluster, backups, index),
         Notice::Serving => {
             host.has_served = true;
@@ -153,7 +153,7 @@ fn trace_notice(cluster: &mut Cluster, index: usize, notice: &Notice) {
             Notice::Serving => "serves requests".to_owned(),
             Notice::Stopped => "has shut down cleanly".to_owned(),
             Notice::Ring(ring) => format!("has ring version {} ({})", ring.version().0, ring.stage().name()),
-            Notice::Amnesia => "switches to a new actor".to_owned(),
+            Notice::NewActor(_) => "switches to a new actor".to_owned(),
             Notice::CorruptionFound { slots, .. } => format!("finds corruption; slots to rebuild: {slots}"),
             Notice::Rebuilding { slots_left, .. } => format!("is rebuilding; slots left: {slots_left}"),
             Notice::Rebuilt { records, .. } => format!("has finished rebuilding; records copied: {records}"),

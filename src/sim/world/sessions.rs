@@ -54,7 +54,16 @@ fn put(world: &mut World, key: &Bytes) {
     let started = world.cluster.hosts[host].client_time(world.cluster.now());
     let (key, operation) = (key.clone(), OperationId { started, nonce: id });
     let mutation = Mutation::Put { value: "token".into(), context: None, ttl: Some(TTL) };
-    let write = Write { key, mutation, operation, attempt: 1, w: Level::All, sloppy: false, sent: None };
+    let write = Write {
+        key,
+        mutation,
+        operation,
+        is_keyed: false,
+        attempt: 1,
+        w: Level::All,
+        sloppy: false,
+        sent: None,
+    };
     let (session, request) = (SessionId(id), Request::Write(write));
     world.input(host, Input::Client { session, id, deadline_ms: 1_000, request });
     world.run_for(PAUSE);

@@ -74,7 +74,9 @@ impl Operation {
                 {
                     options.set_bytes(&name, bytes(value)?)?;
                 }
-                Value::Bool(false) if name == "sloppy" => options.set_sloppy(false)?,
+                Value::Bool(false) if name == "sloppy" || name == "atomic" => {
+                    options.set(&name, Some("false"))?
+                }
                 Value::Null | Value::Bool(false) => {}
                 Value::Bool(true) => options.set(&name, None)?,
                 Value::String(text) => options.set(&name, Some(&text))?,

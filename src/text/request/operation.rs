@@ -63,7 +63,7 @@ pub struct Options {
     pub w: Level,
     /// Whether the result of a get must be on a majority of replicas before it is returned, or whether
     /// an increment is an atomic update.
-    pub atomic: bool,
+    pub atomic: Option<bool>,
     /// Whether a get shows only the value with the newest timestamp.
     pub latest: bool,
     /// Whether an interactive prompt prints the context of a get that finds no siblings.
@@ -137,7 +137,7 @@ impl Operation {
     #[must_use]
     pub fn is_atomic_update(&self) -> bool {
         match self.action {
-            Action::Increment(_) => self.options.atomic || self.options.ttl.is_some(),
+            Action::Increment(_) => self.options.atomic == Some(true) || self.options.ttl.is_some(),
             Action::Expire(_) => true,
             Action::Set(_)
             | Action::Put(_)
@@ -241,7 +241,7 @@ impl Options {
                 Some(other) => return Err(format!("{name} must be true or false, not {other:?}")),
             };
             match name {
-                "atomic" => self.atomic = on,
+                "atomic" => self.atomic = Some(on),
                 "latest" => self.latest = on,
                 "show-context" => self.shows_context = on,
                 "values" => self.values = on,

@@ -25,7 +25,7 @@ fn options_have_three_spellings() {
         let get = line(words).unwrap();
         assert_eq!(
             get.options,
-            Options { r: Level::Count(2), atomic: true, ..Options::default() },
+            Options { r: Level::Count(2), atomic: Some(true), ..Options::default() },
             "{words}"
         );
     }
@@ -74,7 +74,10 @@ fn json_and_words_parse_to_the_same_operation() {
     assert_eq!(line(object), Ok(word));
     let get = line(r#" {"op":"get","key":{"base64":"/w=="},"r":1,"latest":true,"atomic":false}"#).unwrap();
     assert_eq!(get.key.as_ref(), [0xff]);
-    assert_eq!(get.options, Options { r: Level::Count(1), latest: true, ..Options::default() });
+    assert_eq!(
+        get.options,
+        Options { r: Level::Count(1), latest: true, atomic: Some(false), ..Options::default() }
+    );
     assert_eq!(line(r#"{"op":"delete","key":"k","context":null}"#), line("delete k"));
 }
 

@@ -31,7 +31,10 @@ def cart(user: str, r: str = "one") -> dict[str, str]:
 
 
 def order(user: str, items: str) -> int:
-    number = call("POST", "/v1/counter", key=f"order-count/{user}", atomic="true")["value"]
+    number = None
+    # After a lost reply, the number is null if another order has drawn the next one. It then stays unused.
+    while number is None:
+        number = call("POST", "/v1/counter", key=f"order-count/{user}", atomic="true")["value"]
     call("PUT", "/v1/value", f"#{number} {items}", key=f"order/{user}/{number:09}")
     return number
 

@@ -18,7 +18,7 @@ fn keys_are_written_read_listed_and_deleted() {
     }
     assert_eq!(cluster.run("get a/b").ok().out, "apple\n");
     http.send("PUT /v1/keys/a%2Fb", &[("Starling-Context", absent.header("starling-context"))], "pear");
-    let both = http.get("/v1/keys/a/b").is(300, r#"["apple","pear"]"#);
+    let both = http.get("/v1/keys/a/b").is(409, r#"["apple","pear"]"#);
     assert_eq!(http.get("/v1/keys/a/b?latest").body, "pear");
     http.get("/v1/value?key=a/b").is(409, r#"["apple","pear"]"#);
     http.get("/v1/entry?key=a/b").is(200, r#"["apple","pear"]"#);
@@ -180,7 +180,7 @@ fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() 
 }
 
 #[test]
-fn hints_count_for_an_increment_unless_it_is_strict() {
+fn hints_count_for_an_increment_only_if_it_is_sloppy() {
     let mut cluster = Cluster::start(4, "");
     let client = cluster.client();
     let name = |node| client.name_of(node).unwrap().to_string();
@@ -193,13 +193,13 @@ fn hints_count_for_an_increment_unless_it_is_strict() {
     assert_eq!(all.json()["acks"].as_array().unwrap().len(), 3);
 
     cluster.nodes.drain(1..3);
-    increment("deadline=60s").is(200, r#""acks":["n1"],"hinted":["n4"]"#);
-    for query in ["w=all", "sloppy=false"] {
+    increment("sloppy&deadline=60s").is(200, r#""acks":["n1"],"hinted":["n4"]"#);
+    for query in ["w=all", "sloppy=false", "by=1"] {
         assert!(matches!(increment(query).status, 503 | 504), "{query}");
     }
     cluster.addresses.truncate(1);
-    cluster.run(&format!("increment {key} --deadline 60s")).ok();
-    assert_eq!(cluster.run(&format!("increment {key} --strict --deadline 1s")).code, Some(1));
+    cluster.run(&format!("increment {key} --sloppy --deadline 60s")).ok();
+    assert_eq!(cluster.run(&format!("increment {key} --deadline 1s")).code, Some(1));
 }
 
 #[test]

@@ -55,7 +55,7 @@ def with_curl():
         assert (read.content, read.http_version) == (LARGEST, CurlHttpVersion.V3)
         assert client.head("/v1/keys/large").headers["content-length"] == str(len(LARGEST))
         conforms(client.put("/v1/keys/large?blind", data=b"second"), 200, "Written")
-        conforms(client.get("/v1/keys/large"), 300, "Reading")
+        conforms(client.get("/v1/keys/large?json"), 200, "Reading")
         conforms(client.put("/v1/keys/large", data=b"x", headers={"If-None-Match": "*"}), 409, "Error")
         conforms(client.delete("/v1/keys/large"), 200, "Written")
 

@@ -53,6 +53,31 @@ fn repetitions_through_any_node_take_effect_once() {
 }
 
 #[test]
+fn reused_key_is_refused_and_a_repetition_never_gets_the_number_of_another_client() {
+    let cluster = Cluster::start(3, "");
+    let ids = Vec::from_iter((0..4).map(|number| uuid(number, 0)));
+    let send = |node, line: &str, id: usize, body: &str| {
+        cluster.http(node).send(&format!("{line}&deadline=40s"), &[("Idempotency-Key", &ids[id])], body)
+    };
+    send(0, "PUT /v1/value?key=k", 0, "tea").is(200, "");
+    send(1, "PUT /v1/value?key=k&w=all", 0, "tea").is(200, "");
+    for (line, body) in [
+        ("PUT /v1/value?key=k", "milk"),
+        ("PUT /v1/value?key=k&ttl=1h", "tea"),
+        ("DELETE /v1/value?key=k", ""),
+    ] {
+        send(2, line, 0, body).is(422, "idempotency_key_reused");
+    }
+    assert_eq!(send(0, "GET /v1/value?key=k", 0, "").is(200, "").body, "tea");
+
+    send(0, "POST /v1/counter?key=n", 1, "").is(200, r#""value":1"#);
+    send(1, "POST /v1/counter?key=n", 1, "").is(200, r#""value":1"#);
+    send(1, "POST /v1/counter?key=n&by=2", 1, "").is(422, "idempotency_key_reused");
+    send(1, "POST /v1/counter?key=n", 2, "").is(200, r#""value":2"#);
+    send(2, "POST /v1/counter?key=n", 1, "").is(200, r#""value":null"#);
+}
+
+#[test]
 fn repetition_of_a_forgotten_put_or_delete_changes_nothing() {
     let cluster = Cluster::start(3, "");
     let nodes = [0, 1, 2].map(|node| cluster.http(node));
@@ -105,7 +130,7 @@ fn increment_that_counted_stays_committed_when_it_could_not_be_applied_again() {
 }
 
 #[test]
-fn ttl_changes_leases_batches_and_prefix_deletions_can_be_repeated() {
+fn ttl_changes_leases_and_batches_can_be_repeated() {
     let cluster = Cluster::start(3, "");
     let ids = Vec::from_iter((0..8).map(|number| uuid(number, 0)));
     let send = |node, line: &str, id: usize, body: &str| {
@@ -119,7 +144,8 @@ fn ttl_changes_leases_batches_and_prefix_deletions_can_be_repeated() {
     send(1, "PUT /v1/ttl?key=n&ttl=never", 2, "").is(200, "");
     send(2, "PUT /v1/ttl?key=n&ttl=1h", 1, "").is(200, "");
     assert!(cluster.http(0).get("/v1/entry?key=n").json()["expires_at_ms"].is_null());
-    send(0, "DELETE /v1/keys?prefix=n&confirm", 3, "").is(200, r#""deleted":1"#);
+    send(0, "DELETE /v1/keys?prefix=n&confirm", 3, "").is(400, "omit the Idempotency-Key");
+    cluster.http(0).send("DELETE /v1/keys?prefix=n&confirm", &[], "").is(200, r#""deleted":1"#);
     send(1, "PUT /v1/ttl?key=n&ttl=1h", 1, "").is(200, "");
     send(1, "PUT /v1/ttl?key=n&ttl=1h", 4, "").is(404, "");
 
@@ -128,8 +154,9 @@ fn ttl_changes_leases_batches_and_prefix_deletions_can_be_repeated() {
     assert!(first["id"] == second["id"] && second["valid_ms"].as_u64() > Some(0), "{first} {second}");
     acquire(2, 6).is(409, "lease_taken");
     for method in ["PUT", "PUT", "DELETE", "DELETE"] {
-        send(2, &format!("{method} /v1/lease?key=job&id={}", first["id"].as_str().unwrap()), 7, "")
-            .is(200, "");
+        let line = format!("{method} /v1/lease?key=job&id={}", first["id"].as_str().unwrap());
+        send(2, &line, 7, "").is(400, "omit the Idempotency-Key");
+        cluster.http(2).send(&line, &[], "").is(200, "");
     }
     acquire(0, 5).is(409, "lease_lost");
 }

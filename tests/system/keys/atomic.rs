@@ -62,9 +62,16 @@ fn update_starts_from_any_kind_of_key_and_keeps_its_expiry() {
         for value in ["10", "20"] {
             client.put_blind("siblings", value).w(Level::All).await.unwrap();
         }
-        let newest: i64 = text(&key(&client, "siblings")).await.unwrap().parse().unwrap();
-        assert_eq!(key(&client, "siblings").increment(1, None).await, Ok(newest + 1));
-        assert_eq!(client.get("siblings").await.unwrap().values().len(), 1);
+        let siblings = key(&client, "siblings");
+        assert!(siblings.get().await.unwrap().has_siblings());
+        for refused in
+            [siblings.increment(1, None).await.map(drop), siblings.set_ttl(Some(HOUR)).await.map(drop)]
+        {
+            assert!(refused.unwrap_err().to_string().contains("concurrent values"));
+        }
+        assert_eq!(client.get("siblings").await.unwrap().values().len(), 2);
+        siblings.update(|entry| entry.overwrite("30", None)).await.unwrap();
+        assert_eq!(siblings.increment(1, None).await, Ok(31));
 
         client.increment("counter", 5).await.unwrap();
         assert_eq!(
@@ -149,4 +156,39 @@ fn command_line_increments_and_changes_ttls() {
     run("delete n").ok();
     assert_eq!(run("expire n 1h").code, Some(4));
     assert_eq!(run("get n").ok().out, "");
+}
+
+#[test]
+fn concurrent_deletes_of_a_register_succeed_and_leave_no_increment_in_doubt() {
+    let cluster = Cluster::found();
+    let clients = [(); 3].map(|()| cluster.client());
+    block_on(key(&clients[0], "hits").increment(1, None)).unwrap();
+    let run = |(number, client): (usize, &Client)| {
+        let client = client.clone();
+        spawn(async move {
+            match number % 2 {
+                0 => client.delete("hits").deadline(Duration::from_secs(50)).await.map(drop),
+                _ => key(&client, "hits").increment(1, None).await.map(drop),
+            }
+        })
+    };
+    let tasks = Vec::from_iter(clients.iter().cycle().take(200).enumerate().map(run));
+    tasks.into_iter().for_each(|task| block_on(task).unwrap());
+}
+
+#[test]
+fn update_keeps_the_expiry_time_and_refuses_a_counter() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client();
+    block_on(async {
+        client.set("session", "ada").ttl(HOUR).await.unwrap();
+        let expires = client.get("session").await.unwrap().expires();
+        client.update("session", |_| "bob").await.unwrap();
+        let reading = client.get("session").await.unwrap();
+        assert!(expires.is_some() && reading.expires() == expires && reading.values() == ["bob"]);
+
+        client.increment("visits", 5).await.unwrap();
+        let error = client.update("visits", |_| "0").await.unwrap_err();
+        assert!(error.to_string().contains("subtract the total"), "{error}");
+    });
 }

@@ -94,8 +94,10 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
     http.get("/ready").is(503, "1 of 3 members");
     http.get("/health").is(200, "");
     http.send("PUT /v1/keys/k", &[], "w").is(503, "unavailable");
-    http.send("PUT /v1/keys/k?w=one", &[], "w").is(200, "");
-    http.send("DELETE /v1/keys/k?w=one", &[], "").is(200, "");
+    let written = http.send("PUT /v1/keys/k?w=one", &[], "w").is(200, "");
+    http.send("DELETE /v1/keys/k?w=one", &[], "").is(503, "needs a majority at any consistency level");
+    http.send("DELETE /v1/keys/k?w=one", &[("Starling-Context", written.header("starling-context"))], "")
+        .is(200, "");
     for alert in
         ["NodeDown", "NodeNotReady", "QuorumLost", "QuorumFailures", "CertificateEnding", "ReloadFailed"]
     {

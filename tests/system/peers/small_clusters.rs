@@ -22,10 +22,9 @@ fn wait_covers_nodes_that_will_be_admitted_and_warns_of_the_others() {
     cluster.add();
     wait_for_members(&cluster, 2);
     assert_says(&wait(&cluster), "A third node is needed; n2 stores nothing");
-    for (line, level) in
-        [("set k v --w 2", "w=2"), ("get k --r 3", "r=3"), ("delete --prefix k --yes --w 2", "w=2")]
-    {
-        assert_says(&run(&cluster, line).ok().err, &format!("{level} is lowered to 1"));
+    run(&cluster, "set k v").ok();
+    for line in ["set k v --w 2", "get k --r 3", "delete k --w 2", "delete --prefix k --yes --w 2"] {
+        run(&cluster, line).failed(1, "but the key has only 1");
     }
 
     cluster.add();

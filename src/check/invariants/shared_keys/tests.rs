@@ -7,7 +7,7 @@ use crate::history::Counter;
 
 const BLIND: SharedAction = put(Replaces::Nothing);
 const INCREMENT: SharedAction = SharedAction::Increment;
-const READ: SharedAction = SharedAction::Read { atomic: false };
+const READ: SharedAction = SharedAction::Read;
 
 const fn put(replaces: Replaces) -> SharedAction {
     SharedAction::Put { replaces, expires: None }
@@ -88,7 +88,7 @@ fn increment_expires_only_with_the_value_of_a_register() {
     let may_expire = |puts: &[SharedAction], seen: &[usize], outcome, is_register: bool| {
         let mut key = key(&[puts, &[INCREMENT, READ, READ]].concat(), &[&[seen], &[]]);
         key.operations[puts.len()].outcome = outcome;
-        key.operations[puts.len() + 1].action = SharedAction::Read { atomic: true };
+        key.operations[puts.len() + 1].action = SharedAction::Read;
         let first_ballots = is_register.then(|| (key.key.clone(), second(5))).into_iter().collect();
         check(&History {
             shared_keys: vec![key],
@@ -99,7 +99,7 @@ fn increment_expires_only_with_the_value_of_a_register() {
         .is_empty()
     };
     let expiring = |at| SharedAction::Put { replaces: Replaces::Nothing, expires: Some(second(at)) };
-    let delete = SharedAction::Delete(Replaces::Everything);
+    let delete = SharedAction::Delete(Replaces::ReadBy(Moment::NEVER));
     assert!(may_expire(&[expiring(25)], &[0, 1], Outcome::Unknown, true));
     assert!(!may_expire(&[expiring(25)], &[0, 1], Outcome::Unknown, false), "the key is plain");
     assert!(!may_expire(&[expiring(25)], &[0, 1], Outcome::Committed, true), "a majority had it");
@@ -117,29 +117,23 @@ fn write_with_a_context_replaces_what_was_read() {
 
 #[test]
 fn delete_does_not_remove_later_increments() {
-    let actions = [INCREMENT, SharedAction::Delete(Replaces::Everything), INCREMENT, READ];
+    let actions = [INCREMENT, SharedAction::Delete(Replaces::ReadBy(Moment::NEVER)), INCREMENT, READ];
     expect(&actions, &[&[&[2]]], None);
     expect(&actions, &[&[]], Some("missed #2"));
     expect(&actions, &[&[&[0, 2]]], Some("#1 had replaced"));
 }
 
 #[test]
-fn context_may_miss_the_retry_of_an_increment_only_if_it_raced_with_an_overwrite() {
-    let (overwrite, later) = (put(Replaces::Context(1)), put(Replaces::Context(3)));
-    let actions = [INCREMENT, READ, INCREMENT, READ, READ, overwrite, later, READ];
-    // The second read starts at 30 s, and the first overwrite at 50 s.
-    let replaced = Some("#6 had replaced");
-    for (increment_ended, expected) in [(21, replaced), (31, replaced), (51, None)] {
-        let mut key = key(&actions, &[&[&[0]], &[&[0, 2]], &[&[0, 2]], &[&[5, 2], &[6, 2]]]);
-        key.operations[2].ended = second(increment_ended);
-        assert_reports(key, Vec::new(), expected);
-    }
+fn context_does_not_remove_increments_that_its_read_has_not_seen() {
+    let actions = [INCREMENT, READ, INCREMENT, SharedAction::Delete(Replaces::Context(1)), READ];
+    expect(&actions, &[&[&[0]], &[]], Some("missed #2"));
 }
 
 #[test]
 fn refused_increment_is_never_visible_even_if_it_raced_with_a_delete() {
     for increment_ended in [15, 25] {
-        let mut key = key(&[INCREMENT, READ, SharedAction::Delete(Replaces::Everything)], &[&[&[0]]]);
+        let mut key =
+            key(&[INCREMENT, READ, SharedAction::Delete(Replaces::ReadBy(Moment::NEVER))], &[&[&[0]]]);
         (key.operations[0].outcome, key.operations[0].ended) = (Outcome::NotApplied, second(increment_ended));
         assert_reports(key, Vec::new(), Some("not applied"));
     }
@@ -170,8 +164,6 @@ fn refused_writes_are_invisible_and_unknown_ones_are_optional() {
         for write in [BLIND, INCREMENT] {
             let mut key = key(&[write, READ, READ], &[&[&[0]], &[]]);
             (key.operations[0].outcome, key.operations[0].ended) = (outcome, ended);
-            assert_reports(key.clone(), Vec::new(), expected);
-            key.operations[1].action = SharedAction::Read { atomic: true };
             assert_reports(key, Vec::new(), expected.or(Some("missed #0")));
         }
     }
@@ -179,7 +171,7 @@ fn refused_writes_are_invisible_and_unknown_ones_are_optional() {
 
 #[test]
 fn key_is_listed_while_it_has_a_value() {
-    let key = key(&[INCREMENT, SharedAction::Delete(Replaces::Everything)], &[]);
+    let key = key(&[INCREMENT, SharedAction::Delete(Replaces::ReadBy(Moment::NEVER))], &[]);
     let listing = |at, keys: &[Bytes]| {
         vec![Listing { keys: keys.to_vec(), invoked: second(at), ended: second(at), ..Listing::default() }]
     };

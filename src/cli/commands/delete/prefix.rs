@@ -57,7 +57,6 @@ impl PrefixArgs {
             Err(Failure::Failed(message)) => return failed(Problem::new(Code::Connection, message)),
             session => session?,
         };
-        session.warn_of_lowered_levels(Level::Majority, w);
         let deletion = session.client().delete_prefix(prefix).allow_empty_prefix().w(w);
         if self.yes && !self.dry_run {
             return report(delete(&deletion, None), shown);

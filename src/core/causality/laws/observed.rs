@@ -227,7 +227,7 @@ impl Explorer {
     fn receive(&mut self, to: usize, record: Record) -> Result<(), Violation> {
         let replica = &mut self.replicas[to];
         match Record::apply(
-            &Change::Merge { record, own: replica.actor, age: RecordAge::default() },
+            &Change::Merge { is_write_back: false, record, own: replica.actor, age: RecordAge::default() },
             Some(&replica.record),
         ) {
             Applied::Changed { amnesia: true, .. } => return Err(Violation::FalseAlarm),

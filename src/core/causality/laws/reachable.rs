@@ -162,7 +162,8 @@ impl Run {
             Step::Merge { from, to } => {
                 let (record, naive) = (self.replicas[from].record.clone(), self.replicas[from].naive.clone());
                 let to = &mut self.replicas[to];
-                let change = Change::Merge { record, own: to.actor, age: RecordAge::default() };
+                let change =
+                    Change::Merge { is_write_back: false, record, own: to.actor, age: RecordAge::default() };
                 let merged = match Record::apply(&change, Some(&to.record)) {
                     Applied::Changed { record, amnesia: false } => record,
                     Applied::Unchanged { record } => {
@@ -249,7 +250,7 @@ impl Run {
                 }
                 (record, dot)
             }
-            Applied::Refused(Refusal::UnseenCounter) => {
+            Applied::Refused(Refusal::Counter) => {
                 at.naive = naive_before;
                 return None;
             }

@@ -9,13 +9,14 @@
 //! Each actor keeps the *partial sum* of its own increments in one sibling. Only
 //! that actor updates it, one increment at a time, so a later version always includes the earlier ones.
 //!
-//! A partial sum keeps the dot of its first increment. A put or delete by a client that has read the counter
-//! covers that dot, so it removes the whole partial sum, including increments that the client has not seen.
+//! A partial sum keeps the dot of its first increment. A context that covers that dot removes the whole
+//! partial sum, including later increments. The context of a read is therefore read-only, and only a set or a delete of
+//! the whole key gets one that can write.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expiry, FieldTag, Parts, Pin, Put, Record, Refusal, Sibling};
+use super::{Expiry, FieldTag, Parts, Put, Record, Refusal, Sibling};
 use crate::causality::Dot;
 use crate::id::Actor;
 use crate::time::{Timestamp, WallTime};
@@ -102,17 +103,14 @@ impl Record {
 
     /// Whether the context of this put or delete fails to cover all of the counter's partial sums. Such a
     /// write is unsafe, because a GC round may have [combined](Parts::merge_closed_partial_sums) sums that the
-    /// client has seen and sums that it has not seen into one sibling. A delete without a context is exempt,
-    /// because its coordinator reads the key itself, and that read comes after the last GC round.
+    /// client has seen and sums that it has not seen into one sibling.
     ///
     /// A refused retry could only end as *unknown*. So it leaves the sums that are not combined, as its first attempt
     /// would have before they arrived.
     pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
-        let is_left = |dot: &Dot| put.pin == Pin::Required && self.parts.is_open(*dot);
+        let is_left = |dot: &Dot| self.is_pinned(put.operation) && self.parts.is_open(*dot);
         let is_seen = |partial_sum: &Dot| put.context.covers(*partial_sum) || is_left(partial_sum);
-        let deletes_what_it_read = put.value().is_none()
-            && put.base.as_ref().is_some_and(|base| *base.context() == put.context && !base.is_empty());
-        !deletes_what_it_read && !self.parts.partial_sums.iter().all(is_seen)
+        !self.parts.partial_sums.iter().all(is_seen)
     }
 }
 

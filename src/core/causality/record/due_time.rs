@@ -32,7 +32,8 @@ impl Record {
         // A later Paxos ballot must exceed the last promised ballot even after the record is gone. Ballots are
         // derived from the time, so the clocks must have passed the time of the promised ballot.
         let promised = self.promised().map(|ballot| Timestamp(ballot.round).millis());
-        self.operations().newest().max(promised).unwrap_or_default().max(gone_from)
+        let pinned = self.start_of_pin(self.pins().saturating_sub(1));
+        self.operations().newest().max(pinned).max(promised).unwrap_or_default().max(gone_from)
     }
 
     /// Since when the record has had enough pins to be worth releasing them.

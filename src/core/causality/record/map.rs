@@ -210,7 +210,7 @@ impl Record {
     /// together. Instead, their dots are derived from the operation id, so all attempts write the same siblings.
     fn load(&mut self, put: &Put, items: &[Item]) -> Result<(), Refusal> {
         if self.is_unseen_counter(put) {
-            return Err(Refusal::UnseenCounter);
+            return Err(Refusal::Counter);
         }
         let actors_before = self.context().len();
         self.put(put);

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Applied, MapWrite, PINS_MAX, Pin, Record, Refusal, Size};
-use crate::causality::{Dot, OperationId, OperationMark, RecordAge, START_ERROR_MAX, VersionVector};
+use super::{Applied, MapWrite, Record, Refusal, Size};
+use crate::causality::{Dot, OperationId, RecordAge, VersionVector};
 use crate::config::Limits;
 use crate::time::WallTime;
 
@@ -16,8 +16,6 @@ pub struct Put {
     pub kind: PutKind,
     /// The context that the client sent, which covers the values that it has read.
     pub context: VersionVector,
-    /// The marks that came with the context.
-    pub marks: Vec<OperationMark>,
     /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
     /// issued, because once a record has a later dot of the same actor, its context covers this dot too.
     pub dot: Dot,
@@ -31,13 +29,13 @@ pub struct Put {
     pub age: RecordAge,
     /// The limits that the resulting record must respect.
     pub limits: Limits,
-    /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
-    /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
-    pub at_most_once: bool,
+    /// Whether there may be an earlier attempt. The put is then refused if the record may have dropped its mark. The
+    /// coordinator cannot decide that from `base`, because merging it into the stored record can evict marks.
+    pub is_repetition: bool,
     /// Node time, if the operation's start comes from a client's own clock and has to be checked against it.
     pub now: Option<WallTime>,
-    /// Whether to pin the mark that the put writes or adopts.
-    pub pin: Pin,
+    /// Whether `operation` comes from an idempotency key.
+    pub is_keyed: bool,
 }
 
 /// The effect of a [`Put`].
@@ -73,15 +71,14 @@ impl Put {
         Put {
             kind,
             context: VersionVector::new(),
-            marks: Vec::new(),
             dot,
             operation,
             base: None,
             age: RecordAge::default(),
             limits: Limits::default(),
-            at_most_once: false,
+            is_repetition: false,
             now: None,
-            pin: Pin::No,
+            is_keyed: false,
         }
     }
 
@@ -110,15 +107,6 @@ impl Put {
     pub fn map_write(&self) -> Option<&MapWrite> {
         if let PutKind::Map(edit) = &self.kind { Some(edit) } else { None }
     }
-
-    /// The marks that a record can take. The context does not cover those of a reply that its read discarded,
-    /// such as the last state of a closed register. A mark from the future would evict all others.
-    pub(super) fn usable_marks(&self) -> impl Iterator<Item = &OperationMark> {
-        let latest = self.operation.started.plus(START_ERROR_MAX);
-        self.marks
-            .iter()
-            .filter(move |mark| self.context.covers(mark.dot) && mark.operation.started <= latest)
-    }
 }
 
 impl Record {
@@ -136,19 +124,18 @@ impl Record {
         if is_register {
             return Applied::Refused(Refusal::Register);
         }
-        if put.pin == Pin::Required && record.pins() >= PINS_MAX && !record.is_pinned(put.operation) {
-            return Applied::Refused(Refusal::TooManyPins);
-        }
         // An earlier attempt may have been applied through another coordinator and then overwritten. Applying
         // the put again under a second dot could resurrect its value. Look for that attempt before the
         // refusals below: an operation that was already applied must not be reported as refused.
         if let Some(dot) = record.attempt_of(put.operation) {
-            let changed = changed | record.pin(OperationMark { operation: put.operation, dot }, put.pin);
             return Applied::Adopted { record, dot, changed, amnesia };
         }
-        // A put whose context covers its own earlier attempt would supersede itself.
-        let covers_itself = put.usable_marks().any(|mark| mark.operation == put.operation);
-        if covers_itself || (put.at_most_once && record.operations().may_have_forgotten(put.operation)) {
+        if put.is_keyed && record.has_other_request_of(put.operation) {
+            return Applied::Refused(Refusal::ReusedKey);
+        }
+        let is_forgotten = put.is_repetition && record.operations().may_have_forgotten(put.operation);
+        planted!(ForgottenRetriesApplied => let is_forgotten = false);
+        if is_forgotten {
             return Applied::Refused(Refusal::Forgotten);
         }
         if put.now.is_some_and(|now| record.operations().is_too_early(put.operation, now)) {
@@ -171,7 +158,6 @@ impl Record {
         if let Err(refusal) = record.write(put) {
             return Applied::Refused(refusal);
         }
-        record.pin(OperationMark { operation: put.operation, dot: put.dot }, put.pin);
         Applied::Changed { record, amnesia: false }
     }
 
@@ -187,7 +173,7 @@ impl Record {
                 Some(refusal) => return Err(refusal),
                 None => Arc::make_mut(&mut self.parts).add(put.dot, *by)?,
             },
-            _ if self.is_unseen_counter(put) => return Err(Refusal::UnseenCounter),
+            _ if self.is_unseen_counter(put) => return Err(Refusal::Counter),
             PutKind::Value { .. } | PutKind::Delete => self.put(put),
         }
         Size::of(self).refusal(actors_before, &put.limits).map_or(Ok(()), Err)

@@ -67,9 +67,15 @@ pub enum Refusal {
     /// An increment that would overflow an `i64`.
     #[error("the counter would overflow: its range is -2^63 to 2^63 - 1")]
     CounterOverflow,
-    /// A put or delete of a counter, with a context that does not cover all of its partial sums.
-    #[error("the key is a counter: increment it, or read it and write with the context from that read")]
-    UnseenCounter,
+    /// A put or delete of a counter that would discard increments which its client has not seen.
+    #[error(
+        "the key is a counter, and this write could discard increments that you have not seen: subtract the total with \
+         an increment, use an atomic update, or overwrite the key with a set, or a delete without a context"
+    )]
+    Counter,
+    /// A write with an idempotency key that another write to the key has had.
+    #[error("the idempotency key was already used for a different write; create a new one for each write")]
+    ReusedKey,
     /// A plain write to a register.
     #[error(
         "the key is a CAS register, so it accepts neither blind puts nor plain increments: use if-absent, if-value, \
@@ -78,8 +84,7 @@ pub enum Refusal {
     Register,
     /// The write must not be applied twice, and the record may have dropped the mark of an earlier attempt.
     #[error(
-        "an earlier attempt may have been applied, but the key has changed too many times to tell, or that \
-         attempt is on an unreachable replica; read the key to find out"
+        "an earlier attempt may have been applied, but the key has changed too many times to tell; read the key to find out"
     )]
     Forgotten,
     /// A write that would flatten a map.

@@ -67,8 +67,6 @@ pub enum Guard {
     Condition(Condition),
     /// The register has not changed since the read that returned this context.
     Unchanged(VersionVector),
-    /// No precondition: the client deletes whatever is there.
-    Nothing,
     /// The precondition of an atomic update, whose operation id comes from a
     /// [`Session`](crate::causality::Session).
     Atomic(Expected),
@@ -87,6 +85,8 @@ pub struct ConditionalWrite {
     pub operation: OperationId,
     /// Whether there was an earlier attempt, which may still be in flight.
     pub is_retry: bool,
+    /// Whether `operation` comes from an idempotency key.
+    pub is_keyed: bool,
 }
 
 impl ConditionalWrite {
@@ -110,6 +110,8 @@ pub enum Decision {
     Forgotten,
     /// Nothing was changed, because the operation [is too early](Operations::is_too_early).
     TooEarly,
+    /// Nothing was changed, because another write has had the same idempotency key.
+    ReusedKey,
 }
 
 impl Register {
@@ -155,7 +157,7 @@ impl Guard {
     /// Whether the precondition, or the response to it, depends on which values have expired.
     #[must_use]
     pub fn depends_on_values(&self) -> bool {
-        !matches!(self, Guard::Nothing | Guard::Atomic(Expected::Anything))
+        *self != Guard::Atomic(Expected::Anything)
     }
 
     /// Evaluates the precondition against the client's view of the record.
@@ -164,7 +166,6 @@ impl Guard {
         match self {
             Guard::Condition(condition) => condition.holds(shown),
             Guard::Unchanged(context) => shown.siblings().iter().all(|sibling| context.covers(sibling.dot)),
-            Guard::Nothing => true,
             Guard::Atomic(expected) => expected.holds(shown),
         }
     }
@@ -377,8 +378,11 @@ impl Parts {
         if let Some(dot) = earlier_attempt {
             return if dot.at == Timestamp::default() { Decision::Refused } else { Decision::Done(dot) };
         }
+        if write.is_keyed && shown.has_other_request_of(write.operation) {
+            return Decision::ReusedKey;
+        }
         // A session keeps only its latest mark, which also fences off late attempts of its earlier operations.
-        let has_session = matches!(write.guard, Guard::Atomic(_));
+        let has_session = matches!(write.guard, Guard::Atomic(_)) && !write.is_keyed;
         let latest = has_session.then(|| self.operations.of_session(write.operation)).flatten();
         if latest > Some(write.operation) || self.operations.may_have_forgotten(write.operation) {
             return Decision::Forgotten;

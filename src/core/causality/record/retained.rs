@@ -4,9 +4,12 @@
 //! then deleted, only the marks of the two attempts show that the stranded one is deleted too. So:
 //!
 //! * A live sibling keeps its mark, however old.
-//! * A retry *pins* its mark. The pin stays until a GC round has found it on every replica.
+//! * Before a retry writes, it *pins* its operation on a majority. A record keeps every mark of a pinned operation,
+//!   including those that arrive later, until a GC round has found them on every replica.
+//! * A replica acknowledges a record only if that has its [pins](Record::pins_missing_from).
 //!
-//! The pin and the deletion are each on a majority, so any majority read that meets the stranded attempt drops it.
+//! A client sees an attempt only after a majority has acknowledged it, and that majority overlaps the retry's. So
+//! either the retry finds the attempt, or the attempt's mark is pinned on a majority before anyone can replace it.
 //! See `docs/design/causality.md`.
 
 use std::sync::Arc;
@@ -14,29 +17,27 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Parts, Record, RecordHash};
+use super::{Applied, Parts, Record, RecordHash, Refusal};
 use crate::causality::{Dot, OperationId, OperationMark};
 use crate::codec;
-use crate::time::WallTime;
+use crate::id::{Actor, GcEpoch};
+use crate::time::{Timestamp, WallTime};
 
 /// The number of pins at which a record accepts no more retries. Merges are exempt, and no pin is ever evicted.
 pub const PINS_MAX: usize = 1_024;
 
-/// Clock skew and ordinary delays reorder operations by less than this.
-const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
+/// The dot of an *intent*: the pin of an operation of which the record has no mark yet.
+const INTENT: Dot = Dot { actor: Actor(0), at: Timestamp(0) };
 
-/// Whether a put pins its mark.
+/// Pins an operation on one replica, as part of a retry's majority read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pin {
-    /// The write leaves no mark, or the cluster has no pins yet.
-    No,
-    /// A first attempt. It counts as [`IfRoom`](Pin::IfRoom) if operations that seem to have started much later would
-    /// push its mark out of the window early, as they do after the clocks have stepped back.
-    IfOvertaken,
-    /// Probably a first attempt. It pins its mark while the record has less than half of [`PINS_MAX`].
-    IfRoom,
-    /// A retry, which is refused if the record has no room.
-    Required,
+pub struct Announcement {
+    pub operation: OperationId,
+    /// Whether another attempt is only suspected. Suspicion may fill half of [`PINS_MAX`], and is then ignored, so
+    /// that a busy key stays writable, and real retries still fit.
+    pub is_precaution: bool,
+    /// The slot's last completed GC round.
+    pub epoch: GcEpoch,
 }
 
 /// Both lists are sorted, and merge by union.
@@ -56,8 +57,13 @@ impl RetainedMarks {
         self.live.is_empty() && self.pins.is_empty() && self.released_before == WallTime::default()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &OperationMark> {
-        self.pins.iter().chain(&self.live)
+    /// The marks of attempts, without the intents.
+    fn iter(&self) -> impl Iterator<Item = &OperationMark> {
+        self.pins.iter().filter(|pin| pin.dot != INTENT).chain(&self.live)
+    }
+
+    fn is_pinned(&self, operation: OperationId) -> bool {
+        self.pins.binary_search_by_key(&operation, |pin| pin.operation).is_ok()
     }
 
     pub(super) fn join(&mut self, other: &RetainedMarks) {
@@ -86,10 +92,10 @@ impl Record {
         self.parts.retained.pins.len()
     }
 
-    /// Whether a mark of this operation is pinned.
+    /// Whether this operation is pinned.
     #[must_use]
     pub fn is_pinned(&self, operation: OperationId) -> bool {
-        self.parts.retained.pins.binary_search_by_key(&operation, |pin| pin.operation).is_ok()
+        self.parts.retained.is_pinned(operation)
     }
 
     /// The dot of an attempt of this operation, if the record has a mark of one.
@@ -98,25 +104,45 @@ impl Record {
         self.operations().find(operation).or_else(|| retained().map(|mark| mark.dot))
     }
 
-    /// Pins a mark, unless its operation has a pin. Returns whether the record changed.
-    pub(super) fn pin(&mut self, mark: OperationMark, pin: Pin) -> bool {
-        planted!(RetriesUnpinned => return false);
-        let has_room = self.pins() < PINS_MAX / 2;
-        let is_wanted = match pin {
-            Pin::No => false,
-            Pin::IfOvertaken => {
-                has_room && self.operations().newest() > Some(mark.operation.started.plus(OVERTAKEN_AFTER))
-            }
-            Pin::IfRoom => has_room,
-            Pin::Required => true,
-        };
-        let is_new = is_wanted
-            && !self.is_pinned(mark.operation)
-            && mark.operation.started >= self.parts.retained.released_before;
-        if is_new {
-            add_all(&mut Arc::make_mut(&mut self.parts).retained.pins, &[mark]);
+    /// Whether the record has a mark of a different request with this operation's idempotency key.
+    #[must_use]
+    pub fn has_other_request_of(&self, operation: OperationId) -> bool {
+        self.parts.marks().any(|mark| operation.reuses_key_of(mark.operation))
+    }
+
+    /// Pins an operation, however many pins the record has.
+    pub fn announce(&mut self, operation: OperationId) {
+        let parts = Arc::make_mut(&mut self.parts);
+        add_all(&mut parts.retained.pins, &[OperationMark { operation, dot: INTENT }]);
+        parts.settle_marks();
+    }
+
+    pub(super) fn apply_announcement(announcement: &Announcement, stored: Option<&Record>) -> Applied {
+        let Announcement { operation, is_precaution, epoch } = *announcement;
+        let mut record = stored.cloned().unwrap_or_else(|| Record::empty_since(epoch));
+        // Paxos deduplicates the writes to a register.
+        if record.is_register()
+            || record.is_pinned(operation)
+            || is_precaution && record.pins() >= PINS_MAX / 2
+        {
+            return Applied::Unchanged { record };
         }
-        is_new
+        if record.pins() >= PINS_MAX {
+            return Applied::Refused(Refusal::TooManyPins);
+        }
+        record.announce(operation);
+        Applied::Changed { record, amnesia: false }
+    }
+
+    /// The operations that this record has pinned, and of which `other` has a mark without a pin.
+    #[must_use]
+    pub fn pins_missing_from(&self, other: &Record) -> Vec<OperationId> {
+        planted!(UnpinnedAcknowledged => return Vec::new());
+        if self.pins() == 0 {
+            return Vec::new();
+        }
+        let operations = other.parts.marks().map(|mark| mark.operation);
+        operations.filter(|operation| self.is_pinned(*operation) && !other.is_pinned(*operation)).collect()
     }
 
     /// When the operation of the pin with this index started. Pins are ordered by age.
@@ -144,6 +170,28 @@ impl Record {
 }
 
 impl Parts {
+    /// The marks in the window and outside it.
+    fn marks(&self) -> impl Iterator<Item = &OperationMark> {
+        self.operations.iter().chain(self.retained.iter())
+    }
+
+    /// Pins every mark of each pinned operation. The first one replaces the intent.
+    fn extend_pins(&mut self) {
+        if self.retained.pins.is_empty() {
+            return;
+        }
+        let marks = self.operations.iter().chain(&self.retained.live);
+        let marks = Vec::from_iter(marks.filter(|mark| self.retained.is_pinned(mark.operation)).copied());
+        add_all(&mut self.retained.pins, &marks);
+        self.retained.pins.dedup_by(|later, earlier| {
+            let replaces = later.operation == earlier.operation && earlier.dot == INTENT;
+            if replaces {
+                *earlier = *later;
+            }
+            replaces
+        });
+    }
+
     /// Releases the pins that a GC round has [certified](Record::has_certified_pins). Every replica holds them, so
     /// every stranded attempt has been superseded, or has a live sibling next to it whose mark links the two.
     pub(super) fn release_pins(&mut self, certified: RecordHash) {
@@ -153,6 +201,7 @@ impl Parts {
 
     /// Brings the marks and siblings into canonical form after a change. Returns whether any sibling was removed.
     pub(super) fn settle_marks(&mut self) -> bool {
+        self.extend_pins();
         let has_superseded = self.supersede_all_attempts();
         let Parts { siblings, operations, retained, .. } = self;
         let is_alive = |mark: &OperationMark| siblings.is_alive(mark.dot);
@@ -177,7 +226,10 @@ impl Parts {
         let (own, has) = (&self.retained, |marks: &[OperationMark], mark| marks.binary_search(mark).is_ok());
         own == other
             || own.released_before >= other.released_before
-                && other.pins.iter().all(|pin| has(&own.pins, pin))
+                && other
+                    .pins
+                    .iter()
+                    .all(|pin| has(&own.pins, pin) || pin.dot == INTENT && own.is_pinned(pin.operation))
                 && other.live.iter().all(|mark| has(&own.live, mark))
     }
 

@@ -265,7 +265,8 @@ fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
     let before = after(&absent(), put(&[], dot_a(1), "tea"));
     let lost = after(&before, put(&[dot_a(1)], dot_a(2), "coffee"));
     let detects_amnesia = |record: &Record, own| {
-        let change = Change::Merge { record: record.clone(), own, age: RecordAge::default() };
+        let change =
+            Change::Merge { is_write_back: false, record: record.clone(), own, age: RecordAge::default() };
         match Record::apply(&change, Some(&before)) {
             Applied::Changed { amnesia, .. } => amnesia,
             other => panic!("unexpected merge result: {other:?}"),
@@ -273,7 +274,12 @@ fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
     };
     assert!(detects_amnesia(&lost, Actor(1)), "Ann has forgotten her second write");
     assert!(!detects_amnesia(&lost, Actor(2)), "Bob can merge the same record normally");
-    let change = Change::Merge { record: before.clone(), own: Actor(1), age: RecordAge::default() };
+    let change = Change::Merge {
+        is_write_back: false,
+        record: before.clone(),
+        own: Actor(1),
+        age: RecordAge::default(),
+    };
     assert_eq!(Record::apply(&change, Some(&lost)), Applied::Unchanged { record: lost });
 }
 
@@ -423,39 +429,29 @@ fn record_hash_equals_the_hash_of_its_canonical_encoding() {
 }
 
 #[test]
-fn at_most_once_put_is_refused_if_its_mark_is_evicted_after_the_majority_read() {
+fn retry_is_refused_if_its_mark_is_evicted_after_the_majority_read() {
     let overwrite = |record: Record, at| after(&record, put(&[dot_a(at - 1)], dot_a(at), "new"));
     let first = put(&[], dot_a(1), "old");
     let read = (2..=64).fold(after(&Record::default(), first.clone()), overwrite);
     let retry = Put { dot: dot_b(1), base: Some(read.clone()), ..first };
-    let repetition = Put { at_most_once: true, ..retry.clone() };
+    let repetition = Put { is_repetition: true, ..retry.clone() };
     assert!(matches!(apply(&read, repetition.clone()), Applied::Adopted { .. }));
 
     let stored = overwrite(read, 65);
     assert_eq!(apply(&stored, repetition), Applied::Refused(Refusal::Forgotten));
-    assert_eq!(after(&stored, retry).values().len(), 2, "an ordinary retry adds a sibling");
+    assert_eq!(after(&stored, retry).values().len(), 2, "a slow first attempt is still applied");
 }
 
 #[test]
-fn marks_in_a_context_supersede_attempts_that_the_context_does_not_cover() {
-    let retry = attempt_of(7, put(&[], dot_b(1), "old"));
-    let marks = vec![OperationMark { operation: operation(7), dot: dot_a(1) }];
-    let overwrite = Put { marks, ..put(&[dot_a(1)], dot_b(2), "new") };
-    let stored = after(&Record::default(), retry.clone());
-    assert_eq!(after(&stored, overwrite.clone()).values(), ["new"]);
-    assert_eq!(after(&stored, Put { marks: Vec::new(), ..overwrite.clone() }).values(), ["old", "new"]);
-
-    let overwritten = after(&Record::default(), Put { dot: dot_a(2), ..overwrite.clone() });
-    assert_eq!(overwritten.merged(&stored).values(), ["new"], "the retry may arrive later");
-    assert_eq!(apply(&Record::default(), attempt_of(7, overwrite)), Applied::Refused(Refusal::Forgotten));
-}
-
-#[test]
-fn marks_from_the_future_or_outside_their_context_are_ignored() {
-    let marks = [(3_600_000, dot_a(1)), (7, dot_a(2))]
-        .map(|(at, dot)| OperationMark { operation: operation(at), dot })
-        .to_vec();
-    let overwrite = Put { marks, ..put(&[dot_a(1)], dot_b(1), "new") };
-    let record = after(&Record::default(), overwrite.clone());
-    assert_eq!(record, after(&Record::default(), Put { marks: Vec::new(), ..overwrite }));
+fn idempotency_key_is_refused_for_another_request() {
+    let keyed = |request: &str, dot| Put {
+        operation: operation(7).of_request(&request),
+        is_keyed: true,
+        ..put(&[], dot, "tea")
+    };
+    let stored = after(&Record::default(), keyed("one", dot_a(1)));
+    assert!(matches!(apply(&stored, keyed("one", dot_b(1))), Applied::Adopted { .. }));
+    assert_eq!(apply(&stored, keyed("another", dot_b(1))), Applied::Refused(Refusal::ReusedKey));
+    let other_key = OperationId { nonce: 8, ..operation(7) }.of_request(&"another");
+    assert_eq!(after(&stored, Put { operation: other_key, ..keyed("", dot_b(1)) }).siblings().len(), 2);
 }

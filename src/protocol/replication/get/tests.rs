@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use starling_core::causality::{ContextToken, Keyring, Record, Refusal};
+use starling_core::causality::{Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
@@ -26,34 +26,20 @@ fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
     })
 }
 
-/// The record's context, with the marks of its `count` newest operations.
-fn marked_context(harness: &Harness, record: &Record, count: usize) -> ContextToken {
-    let mut marks = Vec::from_iter(record.operations().iter().copied());
-    marks.reverse();
-    Keyring { bootstrap: &harness.secret, configured: &[] }
-        .add_marks(harness.context(record), &marks[..count])
-}
-
-/// The response to a read of [`OWN`] and [`B`], only one of which has the record's newest write.
-fn shown_with_mark(harness: &Harness, record: &Record) -> Answer {
-    let Answer::Read(answer) = shown(harness, record, &[OWN, B]) else { unreachable!() };
-    Answer::Read(ReadAnswer { context: Some(marked_context(harness, record, 1)), ..answer })
-}
-
-fn atomic() -> Request {
-    Request::Read(Read { atomic: true, ..get() })
+fn non_atomic() -> Request {
+    Request::Read(Read { atomic: Some(false), ..get() })
 }
 
 #[test]
-fn get_merges_a_quorum_and_repairs_stale_replicas_after_responding() {
+fn non_atomic_get_merges_a_quorum_and_repairs_stale_replicas_after_responding() {
     let mut harness = Harness::new();
     let mine = written(5, Some("v1"));
     let theirs = overwritten(&mine, 6, Some("v2"));
     harness.records.insert(key(), mine.clone());
-    assert_eq!(harness.send_request(Request::Read(get())), []);
+    assert_eq!(harness.send_request(non_atomic()), []);
     assert_eq!(harness.run_disk(), [harness.fetch_unless(B, &mine)]);
     let out = harness.fetched_from(B, Some(&theirs));
-    assert_eq!(out, [harness.respond(shown_with_mark(&harness, &theirs))]);
+    assert_eq!(out, [harness.respond(shown(&harness, &theirs, &[OWN, B]))]);
     assert_eq!(harness.stored(), mine);
     harness.run_disk();
     assert_eq!(harness.stored(), theirs);
@@ -109,14 +95,14 @@ fn get_does_not_wait_for_a_slow_local_disk() {
 }
 
 #[test]
-fn get_returns_concurrent_values_and_repairs_both_replicas() {
+fn non_atomic_get_returns_concurrent_values_and_repairs_both_replicas() {
     let mut harness = Harness::new();
     harness.send_request(Request::Write(put("mine")));
     harness.run_disk();
     harness.wait_for(TIMEOUT);
     harness.sync_disk();
     let (mine, theirs) = (harness.stored(), written(5, Some("theirs")));
-    harness.send_request(Request::Read(get()));
+    harness.send_request(non_atomic());
     harness.run_disk();
     let out = harness.fetched_from(B, Some(&theirs));
     let merged = mine.merged(&theirs);
@@ -125,22 +111,22 @@ fn get_returns_concurrent_values_and_repairs_both_replicas() {
         answer.values.iter().map(|s| s.value.clone().unwrap()).collect::<Vec<_>>(),
         ["theirs", "mine"]
     );
-    assert_eq!(answer.context, Some(marked_context(&harness, &merged, 2)));
+    assert_eq!(answer.context, Some(harness.context(&merged)));
     assert_eq!(out[..1], [harness.repair(B, &merged)]);
     harness.run_disk();
     assert_eq!(harness.stored(), merged);
 }
 
 #[test]
-fn get_repairs_a_missing_tombstone() {
+fn non_atomic_get_repairs_a_missing_tombstone() {
     let mut harness = Harness::new();
     let old = written(5, Some("v1"));
     let deleted = overwritten(&old, 6, None);
     harness.records.insert(key(), deleted.clone());
-    harness.send_request(Request::Read(get()));
+    harness.send_request(non_atomic());
     harness.run_disk();
     let out = harness.fetched_from(B, Some(&old));
-    assert_eq!(out, [harness.repair(B, &deleted), harness.respond(shown_with_mark(&harness, &deleted))]);
+    assert_eq!(out, [harness.repair(B, &deleted), harness.respond(shown(&harness, &deleted, &[OWN, B]))]);
     assert!(read_answer(&out).deleted && read_answer(&out).values.is_empty());
 }
 
@@ -280,7 +266,7 @@ fn get_fails_250_ms_after_its_quorum_became_unreachable() {
 
     let mut harness = Harness::new();
     harness.records.insert(key(), written(5, Some("v1")));
-    harness.send_request(atomic());
+    harness.send_request(Request::Read(get()));
     harness.run_disk();
     assert_eq!(harness.fetched_from(B, None).len(), 2, "the record is written back to B and C");
     harness.wait_for(first_repeats);
@@ -302,7 +288,7 @@ fn atomic_get_writes_nothing_back_when_a_majority_agrees() {
     let mut harness = Harness::new();
     let record = written(5, Some("v1"));
     harness.records.insert(key(), record.clone());
-    harness.send_request(atomic());
+    harness.send_request(Request::Read(get()));
     harness.run_disk();
     let out = harness.fetched_from(B, Some(&record));
     assert_eq!(out, [harness.respond(shown(&harness, &record, &[OWN, B]))]);
@@ -313,11 +299,11 @@ fn atomic_get_responds_after_a_majority_has_the_merged_record() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
     harness.records.insert(key(), newer.clone());
-    harness.send_request(atomic());
+    harness.send_request(Request::Read(get()));
     harness.run_disk();
     let out = harness.fetched_from(B, None);
-    assert_eq!(out, [harness.replicate_of_another(B, &newer), harness.replicate_of_another(C, &newer)]);
-    let again = [harness.replicate_of_another(B, &newer), harness.replicate_of_another(C, &newer)];
+    assert_eq!(out, [harness.write_back(B, &newer), harness.write_back(C, &newer)]);
+    let again = [harness.write_back(B, &newer), harness.write_back(C, &newer)];
     assert_eq!(harness.wait_for(Duration::from_millis(250)), again);
     // An acknowledgement does not count if the replica's version-vector entry is below the record's newest
     // dot.
@@ -330,10 +316,10 @@ fn atomic_get_responds_after_a_majority_has_the_merged_record() {
 fn atomic_get_counts_the_local_write_back_after_the_log_is_synced() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
-    harness.send_request(atomic());
+    harness.send_request(Request::Read(get()));
     harness.run_disk();
     let out = harness.fetched_from(B, Some(&newer));
-    assert_eq!(out, [harness.replicate_of_another(C, &newer)]);
+    assert_eq!(out, [harness.write_back(C, &newer)]);
     assert_eq!(harness.run_disk(), []);
     assert_eq!(harness.stored(), newer);
     let out = harness.sync_disk();
@@ -341,10 +327,29 @@ fn atomic_get_counts_the_local_write_back_after_the_log_is_synced() {
 }
 
 #[test]
+fn write_back_starts_over_with_the_pins_that_a_replica_asks_for() {
+    let mut harness = Harness::new();
+    let newer = written(5, Some("v1"));
+    let operation = newer.operations().iter().next().unwrap().operation;
+    harness.records.insert(key(), newer.clone());
+    harness.send_request(Request::Read(get()));
+    harness.run_disk();
+    harness.fetched_from(B, None);
+    let (before, mut pinned) = (harness.last_request(), newer);
+    pinned.announce(operation);
+    let out = harness.refused_by(B, PeerRefusal::Unpinned(vec![operation]));
+    assert_eq!(out, [harness.write_back(B, &pinned), harness.write_back(C, &pinned)]);
+    assert_eq!(harness.receive(C, stored(before, Timestamp(5))), []);
+    assert_eq!(harness.stored_by(B, Timestamp(5)), [], "the local replica has no pin yet");
+    harness.run_disk();
+    assert_eq!((read_answer(&harness.sync_disk()).values.len(), harness.stored()), (1, pinned));
+}
+
+#[test]
 fn atomic_get_fails_when_too_few_replicas_can_store_the_merged_record() {
     let mut harness = Harness::new();
     harness.disk_refusal = Some(Refusal::DiskFull { free_bytes: 1 << 20, floor_bytes: 2 << 20 });
-    harness.send_request(atomic());
+    harness.send_request(Request::Read(get()));
     harness.run_disk();
     harness.fetched_from(B, Some(&written(5, Some("v1"))));
     assert_eq!(harness.run_disk(), []);
@@ -355,7 +360,7 @@ fn atomic_get_fails_when_too_few_replicas_can_store_the_merged_record() {
 #[test]
 fn get_restarts_on_a_ring_change_and_fails_if_the_coordinator_is_no_longer_a_replica() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(non_atomic());
     let before = harness.last_request();
     assert_eq!(harness.change_ring(&[OWN, B, C]), [harness.fetch(B)]);
     assert_eq!(harness.receive(B, fetched(before, None)), []);
@@ -364,7 +369,7 @@ fn get_restarts_on_a_ring_change_and_fails_if_the_coordinator_is_no_longer_a_rep
     assert_eq!((answer.available, answer.values.len()), (true, 1));
 
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(non_atomic());
     let answer = read_answer(&harness.change_ring(&[B, C, NodeId(8), NodeId(9)]));
     assert_eq!(answer.problem.map(|p| p.code), Some(Code::RingChanged));
 }
@@ -379,10 +384,10 @@ fn read_repair_beyond_the_budget_is_left_to_anti_entropy() {
         harness.records.insert(key(), mine.clone());
         // Other repair work has used up more than a second's budget.
         harness.repair_budget.charge(harness.now.monotonic, 10_000, 0);
-        harness.send_request(Request::Read(get()));
+        harness.send_request(non_atomic());
         harness.run_disk();
         let out = harness.fetched_from(B, Some(theirs));
-        assert_eq!(out, [harness.respond(shown_with_mark(&harness, &newer))]);
+        assert_eq!(out, [harness.respond(shown(&harness, &newer, &[OWN, B]))]);
         assert!(harness.disk_requests.is_empty(), "the local replica is not repaired either");
         assert_eq!(harness.reports.missed_writes, [(B, slot)]);
         assert_eq!(
@@ -391,7 +396,7 @@ fn read_repair_beyond_the_budget_is_left_to_anti_entropy() {
         );
         // Two seconds later the budget allows a repair again.
         harness.wait_for(Duration::from_secs(2));
-        harness.send_request(Request::Read(get()));
+        harness.send_request(non_atomic());
         harness.run_disk();
         let out = harness.fetched_from(B, Some(theirs));
         assert_eq!(out.len() + harness.disk_requests.len(), 2, "an answer and a repair");
@@ -408,10 +413,10 @@ fn write_back_of_an_atomic_get_ignores_the_repair_budget() {
     let newer = written(5, Some("v1"));
     harness.records.insert(key(), newer.clone());
     harness.repair_budget.charge(harness.now.monotonic, 1_000_000, 0);
-    harness.send_request(atomic());
+    harness.send_request(Request::Read(get()));
     harness.run_disk();
     let out = harness.fetched_from(B, None);
-    assert_eq!(out, [harness.replicate_of_another(B, &newer), harness.replicate_of_another(C, &newer)]);
+    assert_eq!(out, [harness.write_back(B, &newer), harness.write_back(C, &newer)]);
     assert_eq!(harness.repair_budget.read_repairs(), Default::default());
 }
 
@@ -419,13 +424,13 @@ fn write_back_of_an_atomic_get_ignores_the_repair_budget() {
 fn atomic_get_restarts_its_write_back_on_a_ring_change() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
-    harness.send_request(atomic());
+    harness.send_request(Request::Read(get()));
     harness.run_disk();
     harness.fetched_from(B, Some(&newer));
     harness.run_disk();
     let before = harness.last_request();
     let out = harness.change_ring(&[OWN, B, C]);
-    assert_eq!(out, [harness.replicate_of_another(B, &newer), harness.replicate_of_another(C, &newer)]);
+    assert_eq!(out, [harness.write_back(B, &newer), harness.write_back(C, &newer)]);
     assert_eq!(harness.receive(C, stored(before, Timestamp(5))), []);
     harness.run_disk();
     harness.sync_disk();

@@ -8,13 +8,13 @@ use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::{Harness, OWN};
-use crate::disk_tracker::{DiskPurpose, Reply, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::hints::{replay, scan, store};
 use crate::output::Output;
 use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, offers};
 use crate::replication::reads::direct_read;
-use crate::replication::replica;
+use crate::replication::replica::{self, ReadResult};
 use crate::storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
 use crate::storage::sums::SlotSum;
 
@@ -141,6 +141,34 @@ impl Harness {
         self.positions.get(key).copied().unwrap_or_default()
     }
 
+    /// Routes the result of a read. Adds its reply to `ready` if the record is durable.
+    fn on_read(
+        &mut self,
+        purpose: DiskPurpose,
+        lsn: Lsn,
+        read: ReadResult,
+        ready: &mut Vec<SyncWaiter>,
+    ) -> Vec<Output> {
+        let (request, event) = match (purpose, read) {
+            (DiskPurpose::Fetch { from, request, slot }, read) => {
+                return self.with_env(|_, env| replica::on_read(from, request, slot, lsn, read, env));
+            }
+            (DiskPurpose::OwnRead(request, _), Err(reason)) => {
+                (request, Event::Refused { from: OWN, reason })
+            }
+            (DiskPurpose::OwnRead(request, slot), Ok(record)) => {
+                let reply = self.slots().reply(slot, record.clone());
+                ready.extend(self.disk_tracker.wait(lsn, SyncWaiter::OwnRead(request, reply)));
+                if !ready.is_empty() {
+                    return Vec::new();
+                }
+                (request, Event::AwaitsSync(record))
+            }
+            _ => return Vec::new(),
+        };
+        self.with_env(|coordinator, env| coordinator.handle(request, event, env))
+    }
+
     /// Routes a disk reply.
     fn on_disk_reply(&mut self, reply: DiskReply) -> Vec<Output> {
         let mut ready = Vec::new();
@@ -155,13 +183,14 @@ impl Harness {
                         coordinator.handle(request, Event::Applied(applied), env)
                     })
                 }
-                DiskPurpose::Replicate { from, request, actor, slot, partial_sum } => {
-                    self.with_env(|_, env| {
-                        replica::on_replicated(from, request, (actor, slot, partial_sum), lsn, applied, env);
-                    })
+                DiskPurpose::Replicate(pending) => {
+                    self.with_env(|_, env| replica::on_replicated(pending, lsn, applied, env))
+                }
+                purpose @ (DiskPurpose::OwnRead(..) | DiskPurpose::Fetch { .. }) => {
+                    self.on_read(purpose, lsn, replica::result_of_announcement(applied), &mut ready)
                 }
                 DiskPurpose::Insert { number, place } => {
-                    let ack = self.writes.insert_acks.on_merged(number, place, lsn, &applied);
+                    let ack = self.writes.insert_acks.on_merged(number, place, lsn, &applied, true);
                     ready.extend(ack.and_then(|(lsn, waiter)| self.disk_tracker.wait(lsn, waiter)));
                     Vec::new()
                 }
@@ -170,31 +199,10 @@ impl Harness {
                 }
                 _ => Vec::new(),
             },
-            DiskReply::Read { ticket, lsn, stored } => match self.take_purpose(ticket) {
-                DiskPurpose::OwnRead(request, slot) => match stored {
-                    Stored::Lost => self.with_env(|coordinator, env| {
-                        let event = Event::Refused { from: OWN, reason: PeerRefusal::Lost };
-                        coordinator.handle(request, event, env);
-                    }),
-                    Stored::Absent | Stored::Present(_) => {
-                        let record = if let Stored::Present(record) = stored { Some(record) } else { None };
-                        let mut reply = Reply::default();
-                        self.with_env(|_, env| reply = env.node.slots.reply(slot, record.clone()));
-                        ready.extend(self.disk_tracker.wait(lsn, SyncWaiter::OwnRead(request, reply)));
-                        if ready.is_empty() {
-                            self.with_env(|coordinator, env| {
-                                coordinator.handle(request, Event::AwaitsSync(record), env)
-                            })
-                        } else {
-                            Vec::new()
-                        }
-                    }
-                },
-                DiskPurpose::Fetch { from, request, slot } => self.with_env(|_, env| {
-                    replica::on_read(from, request, slot, lsn, stored, env);
-                }),
-                _ => Vec::new(),
-            },
+            DiskReply::Read { ticket, lsn, stored } => {
+                let purpose = self.take_purpose(ticket);
+                self.on_read(purpose, lsn, replica::result_of_read(stored), &mut ready)
+            }
             DiskReply::ReadHash { ticket, lsn, found } => match self.take_purpose(ticket) {
                 DiskPurpose::DirectRead(pending) => {
                     self.with_env(|_, env| direct_read::on_read(pending, lsn, found, env))

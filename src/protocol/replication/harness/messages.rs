@@ -15,7 +15,7 @@ use starling_core::wire::client::{
     Answer, Code, Level, Mutation, Outcome, Read, ReadAnswer, Request, Write, Written,
 };
 use starling_core::wire::digest_read::Equal;
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose, Repetition};
 
 use super::{ACTOR, Harness, OTHER, WALL, key};
 use crate::output::{Destination, Output};
@@ -56,45 +56,50 @@ impl Harness {
 
     /// The record being replicated to `to`.
     pub(crate) fn replicate(&self, to: NodeId, record: &Record) -> Output {
-        self.replicate_as(self.last_request(), ACTOR, to, record)
+        self.replicate_as(Purpose::Write, ACTOR, to, record)
     }
 
-    /// The record being replicated to `to`, when another node coordinated its newest write.
-    pub(crate) fn replicate_of_another(&self, to: NodeId, record: &Record) -> Output {
-        self.replicate_as(self.last_request(), OTHER, to, record)
+    /// The record being written back to `to`. Another node coordinated its newest write.
+    pub(crate) fn write_back(&self, to: NodeId, record: &Record) -> Output {
+        self.replicate_as(Purpose::WriteBack, OTHER, to, record)
     }
 
     /// The record being sent to `to` as a read repair.
     pub(crate) fn repair(&self, to: NodeId, record: &Record) -> Output {
-        self.replicate_as(RequestId(0), ACTOR, to, record)
+        self.replicate_as(Purpose::Copy, ACTOR, to, record)
     }
 
-    fn replicate_as(&self, request: RequestId, actor: Actor, to: NodeId, record: &Record) -> Output {
+    fn replicate_as(&self, purpose: Purpose, actor: Actor, to: NodeId, record: &Record) -> Output {
         let message = PeerMessage::Replicate {
-            request,
+            request: if purpose == Purpose::Copy { RequestId(0) } else { self.last_request() },
             digest: self.digest(),
             epoch: GcEpoch(0),
             actor,
             key: key(),
             record: record.clone(),
-            attempt: None,
+            purpose,
         };
         send(to, message)
     }
 
     /// A `Fetch` being sent to `to`.
     pub(crate) fn fetch(&self, to: NodeId) -> Output {
-        self.fetch_with(to, None)
+        self.fetch_with(to, None, None)
+    }
+
+    /// The read of a retry being sent to `to`.
+    pub(crate) fn announce(&self, to: NodeId) -> Output {
+        self.fetch_with(to, None, Some(Repetition::Certain(operation(1))))
     }
 
     /// A digest read being sent to `to`, with the hash of `record`.
     pub(crate) fn fetch_unless(&self, to: NodeId, record: &Record) -> Output {
-        self.fetch_with(to, Some(record.hash(&key())))
+        self.fetch_with(to, Some(record.hash(&key())), None)
     }
 
-    fn fetch_with(&self, to: NodeId, known: Option<RecordHash>) -> Output {
+    fn fetch_with(&self, to: NodeId, known: Option<RecordHash>, attempt: Option<Repetition>) -> Output {
         let (request, digest) = (self.last_request(), self.digest());
-        send(to, PeerMessage::Fetch { request, digest, key: key(), known, attempt: None, wants_time: false })
+        send(to, PeerMessage::Fetch { request, digest, key: key(), known, attempt, wants_time: false })
     }
 
     /// The operation being forwarded to `to`, with a timeout of `left`.
@@ -177,6 +182,7 @@ pub(crate) fn write_of(mutation: Mutation) -> Write {
         key: key(),
         mutation,
         operation: operation(1),
+        is_keyed: false,
         attempt: 1,
         w: Level::Majority,
         sloppy: false,
@@ -197,9 +203,16 @@ pub(crate) fn increment(by: i64) -> Write {
     write_of(Mutation::Increment { by })
 }
 
-/// A delete without a context.
-pub(crate) fn delete() -> Write {
-    write_of(Mutation::Delete { context: None })
+/// The second attempt of a put, which reads a majority first.
+pub(crate) fn retry(value: &'static str) -> Write {
+    Write { attempt: 2, ..put(value) }
+}
+
+/// The record after a replica has pinned the operation of a [`retry`].
+pub(crate) fn pinned(record: &Record) -> Record {
+    let mut record = record.clone();
+    record.announce(operation(1));
+    record
 }
 
 /// A majority read.

@@ -4,7 +4,7 @@ mod time;
 
 use std::time::Duration;
 
-use starling_core::causality::{ContextToken, Dot, Refusal};
+use starling_core::causality::{ContextToken, Dot, Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Timestamp, WallTime};
@@ -12,7 +12,7 @@ use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Reques
 use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
-use crate::output::{Destination, Output};
+use crate::output::{Destination, Output, Suspension};
 use crate::replication::harness::*;
 use crate::replication::state::dot_issuer::DotIssuer;
 
@@ -100,9 +100,9 @@ fn ack_below_the_dot_or_above_the_last_issued_timestamp_does_not_count() {
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
     assert_eq!(harness.stored_by(B, Timestamp(dot.at.0 - 1)), []);
-    assert!(!harness.writes.dots.is_suspended());
+    assert!(harness.writes.dots.suspension().is_none());
     assert_eq!(harness.stored_by(C, Timestamp(dot.at.0 + 1)), []);
-    assert!(harness.writes.dots.is_suspended());
+    assert_eq!(harness.writes.dots.suspension(), Some(Suspension::LostWrite));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn ack_for_a_replaced_actor_still_counts() {
     harness.sync_disk();
     harness.writes.dots.replace(OTHER);
     assert_eq!(outcome(&harness.stored_by(B, dot.at)), (Outcome::Committed, None));
-    assert!(!harness.writes.dots.is_suspended());
+    assert!(harness.writes.dots.suspension().is_none());
 }
 
 #[test]
@@ -309,44 +309,24 @@ fn put_reports_the_same_sibling_count_as_a_get() {
     );
 }
 
-#[test]
-fn delete_without_context_deletes_the_values_that_a_majority_holds() {
-    let mut harness = Harness::new();
-    let theirs = written(5, Some("v1"));
-    let unseen = written(6, Some("v2"));
-    let dot = harness.dot();
-    assert_eq!(harness.send_request(Request::Write(delete())), [harness.fetch(B)]);
-    harness.run_disk();
-    harness.fetched_from(B, Some(&theirs));
-    let out = harness.run_disk();
-    let record = harness.stored();
-    assert!(record.is_tombstone() && record.is_dead(theirs.siblings()[0].dot));
-    assert!(!record.context().covers(unseen.siblings()[0].dot));
-    assert_eq!(out, [harness.replicate(B, &record), harness.replicate(C, &record)]);
-    harness.sync_disk();
-    let out = harness.stored_by(B, dot.at);
-    assert_eq!(out, [harness.respond(Answer::Written(committed(&harness, dot, &[OWN, B])))]);
-}
-
-/// The tombstone carries the operation's mark (its entry in the record's list of recent operations). Without
-/// the mark, a delayed attempt of the same delete would remove values written in the meantime.
+/// The tombstone carries the operation's mark. Without it, a repetition with the same idempotency key would remove
+/// values written in the meantime.
 #[test]
 fn delete_of_an_absent_key_writes_a_tombstone_with_its_mark() {
-    let tombstone = overwritten(&written(5, Some("v1")), 6, None);
-    for found in [None, Some(tombstone)] {
-        let mut harness = Harness::new();
-        let dot = harness.dot();
-        harness.send_request(Request::Write(delete()));
-        harness.run_disk();
-        harness.fetched_from(B, found.as_ref());
-        harness.run_disk();
-        let record = harness.stored();
-        assert!(record.is_tombstone() && record.siblings().len() == 1);
-        assert!(mark(&record, delete().operation).is_some());
-        harness.sync_disk();
-        let written = written_answer(&harness.stored_by(B, dot.at));
-        assert_eq!((written.outcome, written.dot), (Outcome::Committed, Some(dot)));
-    }
+    let mut harness = Harness::new();
+    let context = Some(harness.context(&Record::default()));
+    let dot = start_put(&mut harness, write_of(Mutation::Delete { context }));
+    assert!(harness.stored().is_tombstone() && mark(&harness.stored(), operation(1)).is_some());
+    harness.sync_disk();
+    assert_eq!(outcome(&harness.stored_by(B, dot.at)), (Outcome::Committed, None));
+}
+
+#[test]
+fn level_above_the_number_of_replicas_is_refused() {
+    let mut harness = Harness::with_members(&[OWN]);
+    let out = harness.send_request(Request::Write(Write { w: Level::Count(2), ..put("v1") }));
+    assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::BadRequest)));
+    assert!(harness.disk_requests.is_empty());
 }
 
 #[test]
@@ -358,7 +338,7 @@ fn losing_the_key_makes_a_put_unknown_if_logged_and_not_applied_otherwise() {
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::RingChanged)));
 
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(delete()));
+    harness.send_request(Request::Write(retry("v1")));
     harness.run_disk();
     let out = harness.change_ring(&others);
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::RingChanged)));
@@ -400,18 +380,19 @@ fn acks_under_an_old_digest_do_not_count_under_a_new_one() {
 
 #[test]
 fn put_restarts_its_read_when_the_digest_changes() {
-    let mut harness = Harness::new();
-    harness.send_request(Request::Write(delete()));
+    let (mut harness, intent) = (Harness::new(), pinned(&Record::default()));
+    harness.send_request(Request::Write(retry("v1")));
     harness.run_disk();
     let before = harness.last_request();
     let out = harness.change_ring(&[OWN, B, C]);
-    assert_eq!(out, [harness.fetch(B)]);
-    assert_eq!(harness.receive(B, fetched(before, None)), []);
-    harness.run_disk();
-    harness.fetched_from(B, None);
+    assert_eq!(out, [harness.announce(B)]);
+    assert_eq!(harness.receive(B, fetched(before, Some(&intent))), []);
     harness.run_disk();
     harness.sync_disk();
-    assert!(harness.stored().is_tombstone());
+    harness.fetched_from(B, Some(&intent));
+    harness.run_disk();
+    harness.sync_disk();
+    assert_eq!(harness.stored().values(), ["v1"]);
 }
 
 #[test]
@@ -420,7 +401,8 @@ fn unreadable_replica_coordinates_puts_unless_its_slot_is_closed() {
     harness.make_unreadable(false);
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
-    assert_eq!(written_answer(&harness.stored_by(B, dot.at)).outcome, Outcome::Committed);
+    assert_eq!(harness.stored_by(B, dot.at), [], "the local replica may have lost a promise");
+    assert_eq!(written_answer(&harness.stored_by(C, dot.at)).acks, [B, C]);
 
     let mut harness = Harness::new();
     harness.make_unreadable(true);
@@ -440,7 +422,7 @@ fn unreadable_replica_coordinates_puts_unless_its_slot_is_closed() {
 #[test]
 fn put_is_not_applied_while_the_actor_is_being_replaced() {
     let mut harness = Harness::new();
-    harness.writes.dots.doubt();
+    harness.writes.dots.doubt(Suspension::Routine);
     let out = harness.send_request(Request::Write(put("v1")));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::NotReady)));
     assert!(harness.disk_requests.is_empty());

@@ -46,17 +46,6 @@ fn hint_counts_once_for_its_replica() {
 }
 
 #[test]
-fn strict_majority_counts_no_hints_and_needs_each_set() {
-    let mut quorum = Quorum::over([&[A, B, C][..], &[A, B, D][..]], Level::One);
-    quorum.accept(A);
-    quorum.accept_hint_for(B);
-    quorum.accept(C);
-    assert!(quorum.status() == QuorumStatus::Reached && !quorum.has_strict_majority());
-    quorum.accept(D);
-    assert!(quorum.has_strict_majority());
-}
-
-#[test]
 fn replica_that_declined_can_still_agree() {
     let mut quorum = Quorum::over([&[A][..]], Level::All);
     quorum.decline(A);

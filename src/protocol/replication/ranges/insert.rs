@@ -27,6 +27,7 @@ use starling_core::wire::peer::PeerMessage;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::{Event, Operation, Progress};
 use crate::replication::quorum::{Quorum, QuorumStatus};
+use crate::replication::request::check_level;
 use crate::replication::time;
 use crate::replication::writes::apply::{self, Base};
 use crate::replication::writes::check::check_size;
@@ -99,7 +100,8 @@ impl BulkInsert {
         let mut admitted = Vec::with_capacity(entries.len());
         admitted.extend(entries.into_iter().enumerate().filter_map(|(place, (key, value))| {
             let mutation = Mutation::Put { value, context: None, ttl: None };
-            let write = Write { key, mutation, operation, attempt: 1, w, sloppy: false, sent: None };
+            let write =
+                Write { key, mutation, operation, is_keyed: false, attempt: 1, w, sloppy: false, sent: None };
             Entry::admit(place, write, env)
         }));
         let (entries, asked, state) = (admitted, BTreeMap::new(), State::Probing);
@@ -149,7 +151,7 @@ impl BulkInsert {
         let Some(entry) = self.entries.get_mut(*applied) else { return };
         self.unlogged += usize::from(!matches!(result, Applied::Refused(_)));
         match result {
-            Applied::Changed { record, .. } if record.siblings().len() == 1 => {
+            Applied::Changed { record, .. } if record.siblings().len() == 1 && record.pins() == 0 => {
                 let slots = &env.node.slots;
                 let (digest, epoch) = (slots.view.slot(entry.slot).digest, slots.read_epoch(entry.slot));
                 for replica in entry.quorum.members().filter(|replica| *replica != env.node.id) {
@@ -247,6 +249,8 @@ impl Entry {
         let view = env.node.slots.view.slot(slot);
         let is_admitted = view.is_replica(env.node.id)
             && !env.node.slots.gained.contains(slot)
+            && env.node.slots.is_readable(&write.key)
+            && check_level(write.w, &view).is_ok()
             && !env.is_clock_off()
             && view.read_set().iter().all(|replica| env.node.can_reach(*replica))
             && check_size(&write, env).is_ok();

@@ -157,9 +157,10 @@ impl Operation for Explain {
                     PeerRefusal::Overloaded => Problem::new(Code::Overloaded, "it is overloaded"),
                     PeerRefusal::DiskFull => Problem::new(Code::DiskFull, "its disk is nearly full"),
                     PeerRefusal::Rebuilding => rebuilding(),
-                    PeerRefusal::Lost | PeerRefusal::Collected | PeerRefusal::Contested => {
-                        Problem::new(Code::RecordLost, "its record is corrupt")
-                    }
+                    PeerRefusal::Lost
+                    | PeerRefusal::Collected
+                    | PeerRefusal::Unpinned(_)
+                    | PeerRefusal::TooManyPins => Problem::new(Code::RecordLost, "its record is corrupt"),
                 };
                 self.on_reply(from, Err(problem), env)
             }

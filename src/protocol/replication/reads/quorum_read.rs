@@ -1,20 +1,21 @@
 //! Reads a key from a quorum of replicas and merges the replies. Shared by gets and writes.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use starling_core::causality::{ContextToken, OperationMark, Record, RecordHash};
+use starling_core::causality::{Record, RecordHash, Refusal};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
+use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Level, Problem};
-use starling_core::wire::peer::{KeyedAttempt, PeerMessage, PeerRefusal};
+use starling_core::wire::client::{Level, Problem};
+use starling_core::wire::peer::{KeyedAttempt, PeerMessage, PeerRefusal, Repetition};
 
-use crate::disk_tracker::{EqualReply, Reply};
+use crate::disk_tracker::{DiskPurpose, EqualReply, Reply};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::Event;
 use crate::replication::quorum::{Quorum, QuorumStatus, ReplicaIds};
+use crate::replication::retries::pins;
 use crate::replication::round::{Round, Timeout};
 use crate::replication::time::Dispute;
 use crate::replication::wait::Wait;
@@ -30,8 +31,9 @@ pub(crate) struct QuorumRead {
     request: RequestId,
     key: Bytes,
     round: Round,
-    /// The write that this read precedes, if the replicas must remember it.
-    attempt: Option<KeyedAttempt>,
+    /// The write that this read precedes, if that may have another attempt.
+    attempt: Option<Repetition>,
+    has_too_many_pins: bool,
     /// The replicas asked so far.
     asked: ReplicaIds,
     /// The replicas that have refused. They are asked again later, but the read does not wait for them.
@@ -76,19 +78,15 @@ impl QuorumRead {
         QuorumRead::start_for(None, request, key, level, env)
     }
 
-    /// Like [`start`](QuorumRead::start), for a write that may have an idempotency key; see
-    /// [`keyed_reads`](crate::replication::state::keyed_reads).
+    /// Like [`start`](QuorumRead::start), for a write that may have another attempt; see [`pins`].
     pub(crate) fn start_for(
-        attempt: Option<KeyedAttempt>,
+        attempt: Option<Repetition>,
         request: RequestId,
         key: &Bytes,
         level: Level,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
         let mut read = QuorumRead { attempt, ..QuorumRead::new(request, key, level, env)? };
-        if let Some(attempt) = attempt {
-            env.writes.keyed_reads.add(attempt, env.node.now.monotonic);
-        }
         read.ask_deferred(None, env);
         Ok(read)
     }
@@ -128,7 +126,7 @@ impl QuorumRead {
         }
         if !quorum.is_possible(|replica| env.node.can_reach(replica)) {
             return Err(if quorum.unreachable_set(|replica| env.node.can_reach(replica)).is_none() {
-                copies_lost(&quorum, env)
+                env.copies_lost(&quorum)
             } else {
                 env.unavailable(&quorum)
             });
@@ -141,6 +139,7 @@ impl QuorumRead {
             key: key.clone(),
             round: Round::start(quorum, env),
             attempt: None,
+            has_too_many_pins: false,
             asked: SmallVec::new(),
             refused: Vec::new(),
             deferred: chosen,
@@ -193,7 +192,8 @@ impl QuorumRead {
         reply: Reply,
         env: &mut ReplicationEnv<'_>,
     ) -> QuorumStatus {
-        if self.was_asked(from) && !self.replies.iter().any(|(node, _)| *node == from) {
+        if self.was_asked(from) && self.counts(&reply) && !self.replies.iter().any(|(node, _)| *node == from)
+        {
             if from == env.node.id && !env.node.slots.is_readable(&self.key) {
                 // This node stopped serving reads for the slot while the disk read was in flight.
                 self.round.quorum.decline(from);
@@ -269,7 +269,8 @@ impl QuorumRead {
         env: &mut ReplicationEnv<'_>,
     ) -> QuorumStatus {
         self.refused.push(from);
-        if matches!(reason, PeerRefusal::Lost | PeerRefusal::Rebuilding) {
+        self.has_too_many_pins |= *reason == PeerRefusal::TooManyPins;
+        if matches!(reason, PeerRefusal::Lost | PeerRefusal::Rebuilding | PeerRefusal::TooManyPins) {
             self.round.quorum.decline(from);
         }
         self.ask_replacements(env);
@@ -316,32 +317,35 @@ impl QuorumRead {
         if let Some(dispute) = self.dispute {
             return dispute.problem(&env.node);
         }
+        if self.has_too_many_pins {
+            return Problem::from(Refusal::TooManyPins);
+        }
         if !self.round.quorum.declined().is_empty() {
-            return copies_lost(&self.round.quorum, env);
+            return env.copies_lost(&self.round.quorum);
         }
         env.unavailable(&self.round.quorum)
     }
 
-    /// The marks that some replies lack, so that their writes may not be committed. If there are too many for a
-    /// context, those of live values come first, and then the newest.
-    pub(crate) fn unreplicated_marks(&self) -> Vec<OperationMark> {
-        let records = || self.replies.iter().map(|(_, reply)| reply.record.as_ref());
-        let is_everywhere = |mark: &OperationMark| {
-            records().all(|record| {
-                record.is_some_and(|record| record.operations().iter().any(|held| held == mark))
-            })
+    /// Whether a reply has shown that a write with an idempotency key has a rival, which not all replicas that replied
+    /// knew. The attempt must then read again, as a retry.
+    pub(crate) fn has_found_rival(&self) -> bool {
+        let Some(Repetition::Possible(KeyedAttempt { operation, .. })) = self.attempt else { return false };
+        let is_pinned = |(_, reply): &(NodeId, Reply)| {
+            reply.record.as_ref().is_some_and(|record| record.is_pinned(operation))
         };
-        if records().all(|record| Some(record) == records().next()) {
-            return Vec::new();
-        }
-        let mut marks =
-            Vec::from_iter(records().flatten().flat_map(|record| record.operations().iter().copied()));
-        marks.retain(|mark| !is_everywhere(mark));
-        let is_dead = |mark: &OperationMark| records().flatten().any(|record| record.is_dead(mark.dot));
-        marks.sort_by_cached_key(|mark| (is_dead(mark), Reverse(*mark)));
-        marks.dedup();
-        marks.truncate(ContextToken::MARKS_MAX);
-        marks
+        self.replies.iter().any(is_pinned) && !self.replies.iter().all(is_pinned)
+    }
+
+    /// Whether a replica has no room to pin the retry.
+    pub(crate) fn has_too_many_pins(&self) -> bool {
+        self.has_too_many_pins
+    }
+
+    /// A retry counts only the replicas that have pinned it. Any other reply belongs to an earlier read.
+    fn counts(&self, reply: &Reply) -> bool {
+        planted!(RetriesUnpinned => return true);
+        let Some(Repetition::Certain(operation)) = self.attempt else { return true };
+        reply.record.as_ref().is_some_and(|record| record.is_pinned(operation) || record.is_register())
     }
 
     /// Merges the replies.
@@ -397,7 +401,12 @@ impl QuorumRead {
 
     fn ask(&self, replica: NodeId, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
         if replica == env.node.id {
-            env.node.read_for_operation(self.request, &self.key);
+            pins::read(
+                DiskPurpose::OwnRead(self.request, Slot::of_key(&self.key)),
+                &self.key,
+                self.attempt,
+                env,
+            );
         } else {
             env.reads.latencies.on_read_sent(replica, self.request, env.node.now.monotonic);
             let digest = env.node.slots.of_key(&self.key).digest;
@@ -407,15 +416,4 @@ impl QuorumRead {
             env.node.send(replica, PeerMessage::Fetch { request, digest, key, known, wants_time, attempt });
         }
     }
-}
-
-/// The error for a read where enough replicas are reachable, but some have lost their copy.
-fn copies_lost(quorum: &Quorum, env: &ReplicationEnv<'_>) -> Problem {
-    let message = format!(
-        "need replies from {} of the key's replicas, but the copy on {} is corrupt or being rebuilt, and \
-         does not count",
-        quorum.required(),
-        env.names(quorum.declined())
-    );
-    Problem::new(Code::RecordLost, message)
 }

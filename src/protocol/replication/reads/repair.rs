@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::{GcEpoch, NodeId, RequestId};
+use starling_core::wire::peer::Purpose;
 
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::RecordAtEpoch;
@@ -36,6 +37,13 @@ pub(crate) fn bring_up_to_date(
         env.node.merge(DiskPurpose::Repair, key, record.clone());
     } else {
         // Request id 0 means that no acknowledgement is wanted.
-        env.replicate(replica, RequestId::default(), env.node.actor, key, &record.record, record.epoch);
+        env.replicate(
+            replica,
+            RequestId::default(),
+            env.node.actor,
+            key,
+            (&record.record, record.epoch),
+            Purpose::Copy,
+        );
     }
 }

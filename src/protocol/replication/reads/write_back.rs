@@ -3,15 +3,17 @@
 
 use starling_core::causality::{Applied, Dot, Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId};
+use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
 use starling_core::wire::client::{Code, Level, Problem};
-use starling_core::wire::peer::PeerRefusal;
+use starling_core::wire::peer::{PeerRefusal, Purpose};
 
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::RecordAtEpoch;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::Event;
 use crate::replication::quorum::{Quorum, QuorumStatus};
+use crate::replication::replica::check_ack;
 use crate::replication::request::Query;
 use crate::replication::round::{Round, Timeout};
 use crate::slots::table::SlotStatus;
@@ -31,6 +33,8 @@ pub(crate) enum Step {
     /// A majority holds the record that these replicas' replies were merged into.
     Stored(Record, Vec<NodeId>),
     ReadAgain,
+    /// The record has gained pins, so its acknowledgements no longer count.
+    Restart,
 }
 
 impl WriteBack {
@@ -58,7 +62,7 @@ impl WriteBack {
         write_back
     }
 
-    /// Starts again after a ring change.
+    /// Starts again, without the earlier acknowledgements.
     pub(crate) fn restart(&mut self, query: &Query, env: &mut ReplicationEnv<'_>) {
         self.round.quorum = Quorum::of_writes(&env.node.slots.of_key(&query.read.key), Level::Majority);
         self.send(env.node.slots.status_of(&query.read.key) != SlotStatus::Closed, query, env);
@@ -66,11 +70,23 @@ impl WriteBack {
 
     fn send(&self, to_local_disk: bool, Query { request, read, .. }: &Query, env: &mut ReplicationEnv<'_>) {
         if to_local_disk {
-            env.node.merge(DiskPurpose::Operation(*request), &read.key, self.result.clone());
+            env.node.merge_for(
+                Purpose::WriteBack,
+                DiskPurpose::Operation(*request),
+                &read.key,
+                self.result.clone(),
+            );
         }
         let RecordAtEpoch { record, epoch } = &self.result;
         self.round.send(env, |replica, env| {
-            env.replicate(replica, *request, self.newest.actor, &read.key, record, *epoch)
+            env.replicate(
+                replica,
+                *request,
+                self.newest.actor,
+                &read.key,
+                (record, *epoch),
+                Purpose::WriteBack,
+            )
         });
     }
 
@@ -85,7 +101,7 @@ impl WriteBack {
             Event::Stored { from, entry, .. } if env.writes.dots.accepts_ack(self.newest, entry) => {
                 quorum.accept(from)
             }
-            Event::Logged => quorum.accept(own),
+            Event::Logged if !quorum.declined().contains(&own) => quorum.accept(own),
             // A replica has completed a GC round since the read, so the record may contain a value whose
             // tombstone has been removed.
             Event::Applied(Applied::Refused(Refusal::Collected))
@@ -102,9 +118,21 @@ impl WriteBack {
                 return Ok(Step::ReadAgain);
             }
             Event::Applied(Applied::Refused(_)) => quorum.decline(own),
-            Event::Refused { from, reason: PeerRefusal::Lost | PeerRefusal::DiskFull } => {
-                quorum.decline(from)
+            Event::Applied(Applied::Changed { record, .. } | Applied::Unchanged { record }) => {
+                if let Err(reason) =
+                    check_ack(&record, &self.result.record, Slot::of_key(&query.read.key), &env.node)
+                {
+                    return self.handle(Event::Refused { from: own, reason }, query, env);
+                }
             }
+            Event::Refused { reason: PeerRefusal::Unpinned(operations), .. } => {
+                operations.into_iter().for_each(|operation| self.result.record.announce(operation));
+                return Ok(Step::Restart);
+            }
+            Event::Refused {
+                from,
+                reason: PeerRefusal::Lost | PeerRefusal::DiskFull | PeerRefusal::Rebuilding,
+            } => quorum.decline(from),
             Event::MembersChanged => self.round.on_members_change(env),
             Event::Deadline => match self.round.on_deadline(env) {
                 Timeout::Wait => {}
@@ -119,7 +147,7 @@ impl WriteBack {
                 Ok(Step::Stored(self.result.record.clone(), std::mem::take(&mut self.replies)))
             }
             QuorumStatus::Impossible => {
-                let message = "the atomic read could not write its result back to enough replicas; try again";
+                let message = "the read could not write its result back to enough replicas; try again";
                 Err(Problem::new(Code::Unavailable, message))
             }
         }

@@ -107,6 +107,7 @@ impl ConditionalPut {
             expires: write.expires(),
             operation: write.operation,
             is_retry,
+            is_keyed: write.is_keyed,
         };
         let (state, now) = (State::Queued, env.node.now.monotonic);
         let mut put = ConditionalPut {
@@ -275,6 +276,9 @@ impl ConditionalPut {
         if shown.is_map() && self.write.mutation.is_conditional() && !self.write.mutation.is_overwrite() {
             return self.refuse(Outcome::NotApplied, record, env);
         }
+        if self.write.is_keyed && record.has_other_request_of(self.write.operation) {
+            return self.give_up(Problem::from(Refusal::ReusedKey), env);
+        }
         if record.has_late_increments() {
             return self.propose(&record, env);
         }
@@ -376,6 +380,9 @@ impl ConditionalPut {
                 self.refuse(Outcome::Committed, record, env)
             }
             Step::Chosen(record, Some(Decision::Refused)) => self.refuse(Outcome::NotApplied, record, env),
+            Step::Chosen(_, Some(Decision::ReusedKey)) => {
+                self.give_up(Problem::from(Refusal::ReusedKey), env)
+            }
             Step::Chosen(_, Some(Decision::TooEarly)) => self.give_up(Problem::from(Refusal::TooEarly), env),
             Step::Chosen(_, Some(Decision::Forgotten)) if !self.change.is_retry && !self.may_be_done() => {
                 let message = "retries cannot be deduplicated, because the key has changed too many times \
@@ -407,7 +414,7 @@ impl ConditionalPut {
                 Problem::new(Code::OperationExpired, message)
             }
             _ if !self.write.mutation.is_conditional() => Problem::from(Refusal::Register),
-            Guard::Condition(_) | Guard::Nothing | Guard::Atomic(_) => {
+            Guard::Condition(_) | Guard::Atomic(_) => {
                 Problem::new(Code::BadRequest, "the condition does not hold")
             }
         };
@@ -457,10 +464,7 @@ impl ConditionalPut {
             let quorum = Quorum::of_writes(&env.node.slots.of_key(&self.write.key), Level::Majority);
             if quorum.unreachable_set(|replica| env.node.can_reach(replica)).is_some() {
                 let reachable = env.describe_reachable(&quorum);
-                problem.message = format!(
-                    "conditional writes need a majority: {reachable}; try again when the network heals, or \
-                     through a node on the other side of the partition"
-                );
+                *problem = Problem::partitioned(&format!("conditional writes need a majority: {reachable}"));
             }
         }
         env.answer(self.origin, Answer::Written(written));
@@ -575,17 +579,10 @@ fn guard_of(write: &Write, origin: Origin, env: &ReplicationEnv<'_>) -> Option<G
         return Some(Guard::Condition(Condition::Absent));
     }
     match &write.mutation {
-        Mutation::Put { context: Some(token), .. }
-        | Mutation::Delete { context: Some(token) }
-        | Mutation::Once { context: Some(token), .. } => {
-            env.keyring.open(token, &write.key).ok().map(Guard::Unchanged)
-        }
-        Mutation::Put { context: None, .. } | Mutation::Once { value: Some(_), context: None, .. } => {
-            Some(Guard::Condition(Condition::Absent))
-        }
-        Mutation::Delete { context: None } | Mutation::Once { value: None, context: None, .. } => {
-            Some(Guard::Nothing)
-        }
+        Mutation::Put { context, .. } | Mutation::Delete { context } => match context {
+            Some(token) => env.keyring.open(token, &write.key).ok().map(Guard::Unchanged),
+            None => Some(Guard::Condition(Condition::Absent)),
+        },
         Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => write.mutation.guard(),
         Mutation::Increment { .. } | Mutation::Map(_) => None,
     }

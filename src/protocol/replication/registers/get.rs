@@ -79,7 +79,7 @@ impl RegisterGet {
                 Step::Pending => {}
                 Step::Failed(problem) => return Err(problem),
                 Step::Chosen(record, _) => {
-                    query.answer(Some(&record), &[], std::mem::take(replies), env)?;
+                    query.answer(Some(&record), std::mem::take(replies), env)?;
                     return Ok(Progress::Done);
                 }
             },

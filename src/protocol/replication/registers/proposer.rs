@@ -13,7 +13,7 @@ use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Code, Level, Problem};
-use starling_core::wire::peer::PeerRefusal;
+use starling_core::wire::peer::{PeerRefusal, Purpose};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::disk_tracker::{DiskPurpose, Reply};
@@ -213,9 +213,17 @@ impl RegisterProposer {
         let (record, epoch) = self.message(env);
         if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_replica(env.node.id) {
             let record = RecordAtEpoch { record, epoch };
-            env.node.merge(DiskPurpose::Operation(self.request), &self.key, record);
+            env.node.merge_for(self.purpose(), DiskPurpose::Operation(self.request), &self.key, record);
         }
         self.send(env);
+    }
+
+    fn purpose(&self) -> Purpose {
+        if self.write.as_ref().is_some_and(|write| write.value.is_some()) {
+            Purpose::Write
+        } else {
+            Purpose::WriteBack
+        }
     }
 
     /// The record for the replicas to merge in this phase, and the GC epoch at which it was read.
@@ -234,7 +242,14 @@ impl RegisterProposer {
     fn send(&self, env: &mut ReplicationEnv<'_>) {
         let (record, epoch) = self.message(env);
         self.round.send(env, |replica, env| {
-            env.replicate(replica, self.request, self.ballot.actor, &self.key, &record, epoch)
+            env.replicate(
+                replica,
+                self.request,
+                self.ballot.actor,
+                &self.key,
+                (&record, epoch),
+                self.purpose(),
+            )
         });
     }
 
@@ -399,7 +414,8 @@ impl RegisterProposer {
             PeerRefusal::OtherRing(_)
             | PeerRefusal::NotReady
             | PeerRefusal::Overloaded
-            | PeerRefusal::Contested => Step::Pending,
+            | PeerRefusal::Unpinned(_)
+            | PeerRefusal::TooManyPins => Step::Pending,
         }
     }
 

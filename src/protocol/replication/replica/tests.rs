@@ -3,7 +3,7 @@ use starling_core::id::{GcEpoch, RequestId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::client::Request;
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
 
 use crate::output::Output;
 use crate::replication::harness::*;
@@ -18,7 +18,7 @@ fn replicate(harness: &Harness, record: &starling_core::causality::Record) -> Pe
         actor: OTHER,
         key: key(),
         record: record.clone(),
-        attempt: None,
+        purpose: Purpose::Write,
     }
 }
 
@@ -62,6 +62,22 @@ fn repeated_record_is_acknowledged_after_the_log_is_synced() {
 }
 
 #[test]
+fn record_is_merged_but_not_acknowledged_without_the_replicas_pins_or_during_a_rebuild() {
+    let record = written(5, Some("v1"));
+    let operation = record.operations().iter().next().unwrap().operation;
+    let (mut announced, mut rebuilding) = (Harness::new(), Harness::new());
+    announced.records.entry(key()).or_default().announce(operation);
+    rebuilding.make_unreadable(false);
+    for (mut harness, reason) in
+        [(announced, PeerRefusal::Unpinned(vec![operation])), (rebuilding, PeerRefusal::Rebuilding)]
+    {
+        harness.receive(B, replicate(&harness, &record));
+        assert_eq!((harness.run_disk(), harness.sync_disk()), (vec![refused(reason)], vec![]));
+        assert_eq!(harness.stored().values(), ["v1"]);
+    }
+}
+
+#[test]
 fn record_with_future_timestamps_is_merged() {
     let mut harness = Harness::new();
     let ahead = Timestamp::at(WallTime(WALL.0 + 3_600_000));
@@ -82,8 +98,15 @@ fn read_repair_is_merged_without_an_ack() {
     else {
         unreachable!()
     };
-    let repair =
-        PeerMessage::Replicate { request: RequestId(0), digest, epoch, actor, key, record, attempt: None };
+    let repair = PeerMessage::Replicate {
+        request: RequestId(0),
+        digest,
+        epoch,
+        actor,
+        key,
+        record,
+        purpose: Purpose::Copy,
+    };
     harness.receive(B, repair);
     harness.run_disk();
     assert_eq!(harness.sync_disk(), []);
@@ -176,8 +199,15 @@ fn request_with_a_different_digest_is_refused_with_the_replicas_entries() {
     assert_eq!(out, [refused(reason.clone())]);
     let record = written(5, Some("v1"));
     let (epoch, actor) = (GcEpoch(0), OTHER);
-    let other =
-        PeerMessage::Replicate { request: REQUEST, digest, epoch, actor, key: key(), record, attempt: None };
+    let other = PeerMessage::Replicate {
+        request: REQUEST,
+        digest,
+        epoch,
+        actor,
+        key: key(),
+        record,
+        purpose: Purpose::Write,
+    };
     assert_eq!(harness.receive(B, other), [refused(reason)]);
     assert!(harness.disk_requests.is_empty());
 }

@@ -47,8 +47,6 @@ pub(crate) struct Forward {
     pause: Duration,
     /// A replica's reply that it cannot deduplicate the write, held back while another replica may commit it.
     expired: Option<Answer>,
-    /// The commit of an [unpinned](Write::is_unpinned) attempt, held back while a retry may take effect.
-    unpinned: Option<Answer>,
 }
 
 #[derive(Debug)]
@@ -56,8 +54,6 @@ struct Asked {
     replica: NodeId,
     requests: u32,
     has_answered: bool,
-    /// Whether any of the requests was an [unpinned](Write::is_unpinned) attempt.
-    is_unpinned: bool,
 }
 
 impl Forward {
@@ -87,7 +83,6 @@ impl Forward {
             check_at: Moment::NEVER,
             pause,
             expired: None,
-            unpinned: None,
         };
         if let Some(replica) = forward.next_unasked(env) {
             forward.send(replica, env);
@@ -154,7 +149,6 @@ impl Forward {
     fn send(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) {
         let asked_before = self.asked.iter().find(|asked| asked.replica == replica);
         let requests = asked_before.map_or(0, |asked| asked.requests);
-        let mut is_unpinned = asked_before.is_some_and(|asked| asked.is_unpinned);
         let mut ask = self.operation.clone();
         // Refused requests do not make this one a retry, which a replica might be unable to deduplicate.
         let earlier_attempts = if self.is_increment() || (requests == 0 && self.is_fully_answered()) {
@@ -165,7 +159,6 @@ impl Forward {
         if let KeyRequest::Write(write) = &mut ask {
             write.attempt = write.attempt.saturating_add(earlier_attempts);
             write.sent = time::estimate(write, self.arrived, &env.node);
-            is_unpinned |= write.is_unpinned();
         }
         let now = env.node.now.monotonic;
         // Give the replica a slightly earlier deadline, so that its response, which includes the dot, arrives
@@ -174,7 +167,7 @@ impl Forward {
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
         env.node.send(replica, PeerMessage::Forward { request: self.request, deadline_ms, ask: ask.into() });
         self.asked.retain(|asked| asked.replica != replica);
-        self.asked.push(Asked { replica, requests: requests + 1, has_answered: false, is_unpinned });
+        self.asked.push(Asked { replica, requests: requests + 1, has_answered: false });
         self.sends = self.sends.saturating_add(1);
         let round_trip = env.reads.latencies.round_trip_to(replica);
         self.next_send_at = now + self.pause.max(round_trip * ROUND_TRIPS_MAX);
@@ -201,24 +194,15 @@ impl Forward {
         // The client does not retry after this code, and the replica's time may just be wrong.
         let is_expired = matches!(&answer, Answer::Written(written) if written.outcome == Outcome::Unknown)
             && answer.problem().is_some_and(|problem| problem.code == Code::OperationExpired);
-        let is_committed =
-            matches!(&answer, Answer::Written(written) if written.outcome == Outcome::Committed);
         if is_expired {
             self.expired = Some(answer.clone());
-        } else if is_committed && asked.is_unpinned {
-            self.unpinned = Some(answer.clone());
         } else if !answer.is_refusal() {
             return self.finish(answer, env);
-        }
-        if self.unpinned.is_some() {
-            return self.on_unpinned_commit(env);
         }
         if self.expired.is_some() {
             return self.on_expired(env);
         }
-        // The client must learn of a withdrawal, which another replica's refusal would hide.
-        if !matches!(&answer, Answer::Written(written) if written.is_withdrawal())
-            && answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
+        if answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
             && let Some(next) = self.next_unasked(env)
         {
             self.send(next, env);
@@ -229,32 +213,10 @@ impl Forward {
         if self.is_fully_answered() { self.finish(answer, env) } else { Progress::Pending }
     }
 
-    /// Passes a replica's refusal of a late retry on, once no request can take effect. The client relies on that.
+    /// Passes a replica's refusal of a late retry on, once no other replica may report a commit.
     fn on_expired(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        let is_final = self.is_fully_answered() || self.is_increment();
-        if self.asked.iter().any(|asked| !asked.has_answered) {
-            return Progress::Pending;
-        }
-        if let Some(answer) = self.expired.take_if(|_| is_final) {
-            return self.finish(answer, env);
-        }
-        let message =
-            "a replica has refused the retry as too old while another request is unanswered; try again";
-        self.give_up(Problem::new(Code::Timeout, message), env)
-    }
-
-    /// Passes the first attempt's commit on once every retry has been refused. A retry's commit ends the operation too.
-    fn on_unpinned_commit(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        let is_final = self.is_fully_answered();
-        if let Some(answer) = self.unpinned.take_if(|_| is_final) {
-            return self.finish(answer, env);
-        }
-        if self.asked.iter().any(|asked| !asked.has_answered) {
-            return Progress::Pending;
-        }
-        // A replica was asked twice, and its response does not say to which request. The client's retry will be pinned.
-        let message = "the write is stored, but a delayed retry of it may still be in flight; try again";
-        self.give_up(Problem::new(Code::Timeout, message), env)
+        let is_final = self.asked.iter().all(|asked| asked.has_answered);
+        self.expired.take_if(|_| is_final).map_or(Progress::Pending, |answer| self.finish(answer, env))
     }
 
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -337,13 +299,14 @@ pub(crate) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
             .any(|node| *node != env.node.id && env.node.can_reach(*node) && !is_stalled(*node, env));
     }
     // `ConditionalPut` forwards other atomic updates later, and only if the key turns out to be busy.
-    write.mutation.needs_first_replica() && has_queue_elsewhere(write, env)
+    write.needs_first_replica() && has_queue_elsewhere(write, env)
 }
 
 /// Whether the write belongs in another replica's queue. Atomic updates take turns fairly only if they all
 /// meet on the first replica that is reachable and not slow. A retry is exempt, because that replica may be the reason for it.
 pub(crate) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bool {
-    write.mutation.as_replace().is_some_and(|replace| write.attempt == replace.first_attempt())
+    write.mutation.as_replace().is_some()
+        && !write.is_retry()
         && earlier_replicas(write, env)
             .any(|node| env.node.can_reach(node) && !is_stalled(node, env) && !is_bypassed(node, env))
 }
@@ -352,7 +315,7 @@ pub(crate) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bo
 /// probably given up on the earlier replicas. This node then bypasses them until they reply to a ballot or a
 /// read, so that the next update does not wait to discover the same stall.
 pub(crate) fn learn_from_retry(write: &Write, env: &mut ReplicationEnv<'_>) {
-    if write.mutation.as_replace().is_some_and(|replace| write.attempt != replace.first_attempt()) {
+    if write.mutation.as_replace().is_some() && write.is_retry() {
         for replica in earlier_replicas(write, env) {
             env.reads.latencies.on_bypass(replica, env.node.now.monotonic);
         }

@@ -5,6 +5,8 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::Actor;
 use starling_core::time::{HybridClock, Timestamp, WallTime};
 
+use crate::output::Suspension;
+
 /// The number of earlier actors to remember. Writes that started under them may still be acknowledged.
 const FORMER_MAX: usize = 8;
 
@@ -20,7 +22,7 @@ const OFFSET_BITS: u32 = 10;
 pub struct DotIssuer {
     actor: Actor,
     is_durable: bool,
-    is_suspended: bool,
+    suspension: Option<Suspension>,
     clock: HybridClock,
     issued: Timestamp,
     /// This process's earlier actors, each with its last timestamp, oldest first.
@@ -34,7 +36,7 @@ impl DotIssuer {
         DotIssuer {
             actor,
             is_durable: false,
-            is_suspended: false,
+            suspension: None,
             clock: HybridClock::default(),
             issued: Timestamp::default(),
             former: Vec::new(),
@@ -61,15 +63,15 @@ impl DotIssuer {
         *self = DotIssuer { former: std::mem::take(&mut self.former), ..DotIssuer::new(actor) };
     }
 
-    /// Suspends the actor, because the node has provably lost some of its writes.
-    pub fn doubt(&mut self) {
-        self.is_suspended = true;
+    /// Suspends the actor.
+    pub fn doubt(&mut self, why: Suspension) {
+        self.suspension = self.suspension.max(Some(why));
     }
 
-    /// Whether the actor has to be [replaced](DotIssuer::replace).
+    /// Why the actor has to be [replaced](DotIssuer::replace), if it does.
     #[must_use]
-    pub fn is_suspended(&self) -> bool {
-        self.is_suspended
+    pub fn suspension(&self) -> Option<Suspension> {
+        self.suspension
     }
 
     /// Whether the actor has issued any dot.
@@ -83,8 +85,10 @@ impl DotIssuer {
     /// If the wall clock has jumped back by more than the allowed skew, the actor becomes suspended. Continuing
     /// would be safe, but every write would carry a future timestamp until the wall clock caught up.
     pub fn issue(&mut self, wall: WallTime) -> Option<Dot> {
-        self.is_suspended |= self.clock.is_ahead(wall, CLOCK_SKEW_MAX);
-        if self.is_suspended || !self.is_durable {
+        if self.clock.is_ahead(wall, CLOCK_SKEW_MAX) {
+            self.doubt(Suspension::ClockJump);
+        }
+        if self.suspension.is_some() || !self.is_durable {
             return None;
         }
         let mut at = self.clock.issue(wall);
@@ -123,7 +127,9 @@ impl DotIssuer {
         }
         if dot.actor == self.actor {
             let is_unknown = entry > self.issued;
-            self.is_suspended |= is_unknown;
+            if is_unknown {
+                self.doubt(Suspension::LostWrite);
+            }
             return !is_unknown;
         }
         self.former.iter().all(|(former, issued)| *former != dot.actor || entry <= *issued)
@@ -175,7 +181,7 @@ mod tests {
         let mut dots = ready();
         assert!(dots.issue(WALL).is_some());
         let back = WallTime(WALL.0 - 501);
-        assert_eq!((dots.issue(back), dots.is_suspended()), (None, true));
+        assert_eq!((dots.issue(back), dots.suspension().is_some()), (None, true));
         dots.replace(Actor(2));
         dots.became_durable(Actor(2));
         assert_eq!(dots.issue(back), Some(Dot { actor: Actor(2), at: Timestamp::at(back) }));
@@ -188,7 +194,7 @@ mod tests {
             dots.observe(Timestamp::at(WallTime(WALL.0 + 3_600_000)), WALL);
             assert!(dots.issue(WALL).is_some());
         }
-        assert!(!dots.is_suspended());
+        assert!(dots.suspension().is_none());
     }
 
     #[test]
@@ -197,9 +203,9 @@ mod tests {
         let issued = dots.issue(WALL).map(|dot| dot.at).unwrap();
         let dot = Dot { actor: Actor(1), at: issued };
         assert!(dots.accepts_ack(dot, issued));
-        assert!(!dots.is_suspended());
+        assert!(dots.suspension().is_none());
         assert!(!dots.accepts_ack(dot, Timestamp(issued.0 + 1)));
-        assert!(dots.is_suspended());
+        assert!(dots.suspension().is_some());
     }
 
     #[test]
@@ -212,7 +218,7 @@ mod tests {
         }
         // Other nodes may have issued later timestamps since.
         assert!(dots.accepts_ack(Dot { actor: Actor(7), at: Timestamp(5) }, Timestamp(1_000)));
-        assert!(!dots.is_suspended());
+        assert!(dots.suspension().is_none());
     }
 
     #[test]
@@ -223,6 +229,6 @@ mod tests {
         let dot = Dot { actor: Actor(1), at: issued };
         assert!(dots.accepts_ack(dot, issued));
         assert!(!dots.accepts_ack(dot, Timestamp(issued.0 + 1)));
-        assert!(!dots.is_suspended());
+        assert!(dots.suspension().is_none());
     }
 }

@@ -55,11 +55,14 @@ impl PendingAcks {
         place: usize,
         lsn: Lsn,
         applied: &Applied,
+        is_readable: bool,
     ) -> Option<(Lsn, SyncWaiter)> {
         let ack = self.by_number.get_mut(&number)?;
-        // A register never acknowledges a plain write.
+        // The rules are those of a single write. The key was absent, so any pin belongs to a retry.
         if let Applied::Changed { record, .. } | Applied::Unchanged { record } = applied
             && !record.is_register()
+            && record.pins() == 0
+            && is_readable
         {
             ack.stored[place] = record.context().get(ack.actor);
             ack.lsn = ack.lsn.max(lsn);

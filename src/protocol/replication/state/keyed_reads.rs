@@ -2,13 +2,13 @@
 //!
 //! A retry of an ordinary write knows that it is one. An attempt with an idempotency key does not, because another
 //! client may have sent the same request. But every such attempt first reads a majority, and each replica remembers
-//! that read. A replica that has served another attempt's read acknowledges only a pinned record. The duplicate's read
-//! overlaps the write quorum, so either the duplicate finds the write, or the write learns of the duplicate.
+//! that read. The reads of two attempts overlap, so a replica sees the later one as a duplicate, and pins the operation.
+//! Its coordinator finds the pin in the reply, and goes on as with a retry.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-use starling_core::causality::{OperationId, PINS_MAX, START_ERROR_MAX};
+use starling_core::causality::{OperationId, START_ERROR_MAX};
 use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::Actor;
 use starling_core::time::Moment;
@@ -70,13 +70,6 @@ impl KeyedReads {
         let latest_start = time.now.minus(age).plus(START_ERROR_MAX + CLOCK_SKEW_MAX);
         age <= REMEMBERED_FOR && (!time.is_known() || operation.started <= latest_start)
     }
-
-    /// Whether an attempt needs a pin, on a record that has this many. Mere suspicion may fill only half of the room,
-    /// so that a busy key stays writable after a restart, and real retries still fit.
-    pub(crate) fn contests(&self, attempt: KeyedAttempt, pins: usize, now: Moment, time: NodeTime) -> bool {
-        self.has_rival(attempt)
-            || (pins < PINS_MAX / 2 && self.may_have_forgotten(attempt.operation, now, time))
-    }
 }
 
 #[cfg(test)]
@@ -97,29 +90,28 @@ mod tests {
         Moment::default() + Duration::from_secs(seconds)
     }
 
-    fn contests(reads: &KeyedReads, attempt: KeyedAttempt, pins: usize, seconds: u64) -> bool {
+    fn suspects(reads: &KeyedReads, attempt: KeyedAttempt, seconds: u64) -> bool {
         let time =
             NodeTime { now: WallTime(seconds * 1_000), source: TimeSource::Majority, is_settled: true };
-        reads.contests(attempt, pins, at(seconds), time)
+        reads.may_have_forgotten(attempt.operation, at(seconds), time)
     }
 
     #[test]
-    fn a_second_coordinator_makes_both_attempts_contested() {
+    fn a_second_coordinator_makes_both_attempts_rivals() {
         let mut reads = KeyedReads::new(at(0));
         reads.add(attempt(100, 1), at(100));
         reads.add(attempt(100, 1), at(101));
-        assert!(!contests(&reads, attempt(100, 1), 0, 101));
-        assert!(contests(&reads, attempt(100, 2), PINS_MAX, 101));
+        assert!(!reads.has_rival(attempt(100, 1)) && !suspects(&reads, attempt(100, 1), 101));
+        assert!(reads.has_rival(attempt(100, 2)));
         reads.add(attempt(100, 2), at(102));
-        assert!(contests(&reads, attempt(100, 1), 0, 102));
+        assert!(reads.has_rival(attempt(100, 1)));
     }
 
     #[test]
-    fn a_restarted_node_suspects_operations_that_it_may_have_served_while_there_is_room() {
+    fn a_restarted_node_suspects_operations_that_it_may_have_served() {
         let reads = KeyedReads::new(at(100));
-        assert!(contests(&reads, attempt(95, 1), 0, 105));
-        assert!(contests(&reads, attempt(109, 1), 0, 109), "the client's clock may be 10 s fast");
-        assert!(!contests(&reads, attempt(111, 1), 0, 111));
-        assert!(!contests(&reads, attempt(95, 1), PINS_MAX / 2, 105));
+        assert!(suspects(&reads, attempt(95, 1), 105));
+        assert!(suspects(&reads, attempt(109, 1), 109), "the client's clock may be 10 s fast");
+        assert!(!suspects(&reads, attempt(111, 1), 111));
     }
 }

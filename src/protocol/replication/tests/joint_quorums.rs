@@ -52,7 +52,8 @@ fn get_needs_a_majority_of_both_old_and_new_replicas() {
     assert_eq!(harness.send_request(Request::Read(get())), []);
     assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, new]));
     assert_eq!(harness.fetched_from(new, None), [], "two new replicas, but only one old replica");
-    let out = harness.fetched_from(leaving, Some(&record));
+    assert_eq!(harness.fetched_from(leaving, Some(&record)).len(), 2, "only one new replica has the record");
+    let out = harness.stored_by(new, record.siblings()[0].dot.at);
     assert_eq!(read_answer(&out).values.len(), 1);
 }
 

@@ -1,8 +1,6 @@
 //! Applies a write to the local replica.
 
-use starling_core::causality::{
-    Applied, Change, ContextToken, Dot, Put, PutKind, Record, Refusal, VersionVector,
-};
+use starling_core::causality::{Applied, Change, Dot, Put, PutKind, Record, Refusal, VersionVector};
 use starling_core::id::{GcEpoch, RequestId};
 use starling_core::wire::client::{Code, Outcome, Problem, Write};
 
@@ -13,7 +11,7 @@ use crate::replication::answer::problem_of;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::{Event, Progress};
 use crate::replication::request::{Attempt, Failure, not_applied};
-use crate::replication::retries::{check_operation_is_remembered, pins};
+use crate::replication::retries::check_operation_is_remembered;
 
 /// The inputs of a write, besides its value and the local record.
 #[derive(Debug, Default)]
@@ -58,15 +56,14 @@ pub(crate) fn submit(
     let put = Put {
         kind: kind(write, env),
         context: base.context,
-        marks: write.mutation.context().map(ContextToken::marks).unwrap_or_default(),
         dot,
         operation: write.operation,
         base: base.record,
         age: env.node.slots.age(&write.key, base.epoch),
         limits: *env.limits,
-        at_most_once: write.mutation.has_idempotency_key(),
-        now: (write.mutation.has_idempotency_key() && time.is_known()).then_some(time.now),
-        pin: pins::pin_of(write, env),
+        is_repetition: write.why_it_reads().is_some(),
+        now: (write.is_keyed && time.is_known()).then_some(time.now),
+        is_keyed: write.is_keyed,
     };
     env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
     Ok(dot)
@@ -93,13 +90,7 @@ pub(crate) fn result(applied: Applied, issued: Dot) -> Result<(Record, Dot), Ref
 }
 
 /// The failure of a write that the local disk has refused.
-pub(crate) fn refused(refusal: Refusal, write: &Write, node: &LocalNode<'_>) -> Failure {
-    let outcome = match refusal {
-        Refusal::Forgotten => Outcome::Unknown,
-        // The record has no room for the retry. If an earlier attempt of the same client commits, that counts. With an
-        // idempotency key, the client does not know all attempts.
-        Refusal::TooManyPins if write.mutation.has_idempotency_key() => Outcome::Unknown,
-        _ => Outcome::NotApplied,
-    };
+pub(crate) fn refused(refusal: Refusal, node: &LocalNode<'_>) -> Failure {
+    let outcome = if refusal == Refusal::Forgotten { Outcome::Unknown } else { Outcome::NotApplied };
     (outcome, problem_of(refusal, node))
 }

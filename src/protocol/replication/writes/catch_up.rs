@@ -1,9 +1,10 @@
-//! The quorum read before some writes. A retry must find its earlier attempts, a delete without a context needs to
-//! know what to delete, and a local replica that is behind the client's context must catch up.
+//! The quorum read before some writes. A retry must [announce itself](pins) and find its earlier attempts, and a
+//! local replica that is behind the client's context must catch up.
 
 use starling_core::causality::{Record, VersionVector};
 use starling_core::id::{GcEpoch, RequestId};
-use starling_core::wire::client::{Level, Problem};
+use starling_core::wire::client::{Level, Outcome, Problem};
+use starling_core::wire::peer::Repetition;
 
 use super::apply::Base;
 use crate::replication::env::ReplicationEnv;
@@ -37,8 +38,8 @@ impl CatchUp {
         env: &mut ReplicationEnv<'_>,
     ) -> Result<Box<CatchUp>, Failure> {
         planted!(RetriesReadOneReplica => let level = Level::One);
-        let keyed = pins::keyed_attempt(&attempt.write, env);
-        let read = QuorumRead::start_for(keyed, attempt.request, &attempt.write.key, level, env)
+        let repetition = Some(pins::repetition(&attempt.write, env));
+        let read = QuorumRead::start_for(repetition, attempt.request, &attempt.write.key, level, env)
             .map_err(not_applied)?;
         Ok(Box::new(CatchUp { read, context }))
     }
@@ -92,19 +93,24 @@ impl CatchUp {
         let write = &attempt.write;
         match self.read.on_event(event, env) {
             QuorumStatus::Pending => Ok(None),
+            QuorumStatus::Reached if self.read.has_found_rival() => {
+                let retry = Some(Repetition::Certain(write.operation));
+                self.read = QuorumRead::start_for(retry, attempt.request, &write.key, Level::Majority, env)
+                    .map_err(not_applied)?;
+                Ok(None)
+            }
             QuorumStatus::Reached => {
                 // If the client has timed out, do not start to write now.
                 check_deadline(env)?;
                 let MergedReplies { record, epoch, .. } = self.read.finish();
-                let record = record.unwrap_or_default();
-                // A delete without a context writes a tombstone even if the key is absent, because the tombstone
-                // carries the operation's mark. Without the mark, a delayed attempt of the same delete would not be
-                // recognised, and would remove values written after the client got its response.
-                let context = match write.mutation.is_blind_delete() {
-                    true => record.context().clone(),
-                    false => std::mem::take(&mut self.context),
-                };
-                Ok(Some(CaughtUp { base: Base { context, record: Some(record), epoch }, skipped: None }))
+                let (context, record) = (std::mem::take(&mut self.context), Some(record.unwrap_or_default()));
+                planted!(DeletesReadInEachAttempt if matches!(write.mutation, starling_core::wire::client::Mutation::Delete { .. }) =>
+                    let context = record.iter().flat_map(|record| record.context().iter()).collect());
+                Ok(Some(CaughtUp { base: Base { context, record, epoch }, skipped: None }))
+            }
+            // With an idempotency key, the client does not know all attempts.
+            QuorumStatus::Impossible if write.is_keyed && self.read.has_too_many_pins() => {
+                Err((Outcome::Unknown, self.read.problem(env)))
             }
             QuorumStatus::Impossible if write.attempt == 1 && write.mutation.context().is_some() => {
                 Ok(Some(skipped(std::mem::take(&mut self.context), self.read.problem(env))))

@@ -1,6 +1,6 @@
 //! The checks that a write must pass before a dot is issued.
 
-use starling_core::causality::{ContextError, VersionVector};
+use starling_core::causality::{ContextError, ContextToken, Refusal, VersionVector};
 use starling_core::wire::client::{Code, MapEdit, Problem, Write};
 
 use crate::replication::env::ReplicationEnv;
@@ -23,11 +23,27 @@ pub(crate) fn check(attempt: &Attempt, env: &ReplicationEnv<'_>) -> Result<Versi
         })?,
         None => VersionVector::new(),
     };
+    let is_read_only = write.mutation.context().is_some_and(ContextToken::is_read_only);
+    planted!(CounterContextsWrite => let is_read_only = false);
+    if is_read_only {
+        return Err(not_applied(Problem::from(Refusal::Counter)));
+    }
     check_operation_is_remembered(write, env)?;
     let slot = env.node.slots.of_key(&write.key);
-    let quorum = Quorum::of_writes(&slot, write.w);
+    let mut quorum = Quorum::of_writes(&slot, write.w);
     if !round::is_possible(&quorum, attempt.sloppy_slot(), &env.node) {
-        return Err(not_applied(env.unavailable(&quorum)));
+        let problem = env.unavailable(&quorum);
+        return Err(not_applied(if write.mutation.is_conditional() {
+            problem
+        } else {
+            problem.unless_a_register()
+        }));
+    }
+    if quorum.required() > 1 && !env.node.slots.is_readable(&write.key) {
+        quorum.decline(env.node.id);
+        if !round::is_possible(&quorum, attempt.sloppy_slot(), &env.node) {
+            return Err(not_applied(env.copies_lost(&quorum)));
+        }
     }
     Ok(context)
 }

@@ -59,7 +59,7 @@ fn flush_batch(engine: &mut Engine<MemoryStore>) {
 }
 
 fn merge(record: Record) -> Change {
-    Change::Merge { record, own: Actor(99), age: RecordAge::default() }
+    Change::Merge { is_write_back: false, record, own: Actor(99), age: RecordAge::default() }
 }
 
 #[test]

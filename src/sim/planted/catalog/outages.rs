@@ -1,7 +1,8 @@
 //! Planted bugs that need a stranded attempt, a wrong machine clock or a partitioned counter.
 
 use starling_check::invariants::Invariant::{
-    CommonTime, Counters, ExactSiblings, Expiry, Leases, NoLostWrite, NoResurrection, Preconditions,
+    AtomicReads, CommonTime, Counters, ExactSiblings, Expiry, Leases, NoLostWrite, NoResurrection,
+    Preconditions, RegularReads, SharedKeys,
 };
 
 use super::OWN;
@@ -9,17 +10,45 @@ use crate::planted::profiles;
 
 entries! {
     RetriesUnpinned {
-        name: "a retry does not pin its mark",
+        name: "a retry does not pin its operation",
         seen_in: OWN,
         profile: profiles::FAILOVERS,
         checkers: &[NoResurrection],
         budget: 20,
     }
-    LateFirstReplyCounts {
-        name: "a client accepts the commit of its first attempt while a retry is in flight",
+    UnpinnedAcknowledged {
+        name: "a replica acknowledges a record that lacks its pins",
         seen_in: OWN,
         profile: profiles::FAILOVERS,
-        checkers: &[NoResurrection],
+        checkers: &[NoResurrection, Preconditions],
+        budget: 50,
+    }
+    ForgottenRetriesApplied {
+        name: "a retry that has left the deduplication window is applied as a new write",
+        seen_in: "Starling itself",
+        profile: profiles::HOT_RETRIES,
+        checkers: &[NoResurrection, RegularReads],
+        budget: 50,
+    }
+    ReadsSkipWriteBack {
+        name: "a majority read is atomic only on request",
+        seen_in: "Starling itself",
+        profile: profiles::FAILOVERS,
+        checkers: &[AtomicReads, Preconditions],
+        budget: 200,
+    }
+    CounterContextsWrite {
+        name: "a write with the context of a counter discards later increments",
+        seen_in: "Starling itself",
+        profile: profiles::SHARED_KEYS,
+        checkers: &[SharedKeys],
+        budget: 200,
+    }
+    RebuildingReplicaAcknowledges {
+        name: "a replica that is being rebuilt counts towards a write quorum",
+        seen_in: "Starling itself",
+        profile: profiles::LOST_DISKS,
+        checkers: &[Preconditions],
         budget: 50,
     }
     KeyedDuplicatesUnnoticed {
@@ -30,7 +59,7 @@ entries! {
         budget: 100,
     }
     DeletesReadInEachAttempt {
-        name: "the coordinator of each attempt reads what a delete removes",
+        name: "each repetition of a delete reads what it removes",
         seen_in: "Starling itself",
         profile: profiles::PAUSED_DELETES,
         checkers: &[NoLostWrite, ExactSiblings],

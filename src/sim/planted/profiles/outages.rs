@@ -31,6 +31,25 @@ pub(in super::super) const KEYED_FAILOVERS: Profile = Profile {
     ..FAILOVERS
 };
 
+/// Over a hundred writes pass before a client retries.
+pub(in super::super) const HOT_RETRIES: Profile = Profile {
+    description: "3 nodes, one busy key, writes with idempotency keys; responses lost",
+    nodes: Some(3),
+    keys: Some(1),
+    client_count: Some(8),
+    seconds: 10,
+    faults: |swarm| {
+        *swarm = single_faults(&[], 1_000, 1_000);
+        swarm.client_loss_per_mille = 10;
+    },
+    clients: |clients| {
+        calm(clients);
+        clients.think_max = Duration::from_millis(10);
+        (clients.keyed_per_mille, clients.deadline) = (1_000, Duration::from_secs(2));
+    },
+    ..SWARM
+};
+
 /// The replica that is cut off keeps taking writes, which push older operations out of its records.
 pub(in super::super) const OUTAGES: Profile = Profile {
     description: "3 nodes, 6 keys, 40% of the operations at other levels; an outage of over a minute",
@@ -71,12 +90,13 @@ pub(in super::super) const PAUSED_MACHINES: Profile = Profile {
 };
 
 pub(in super::super) const PAUSED_DELETES: Profile = Profile {
-    description: "3 nodes, 20 keys, many deletes without a context; a virtual machine that is paused",
+    description: "3 nodes, 20 keys, many deletes with idempotency keys; a virtual machine that is paused",
     seconds: 40,
     faults: |swarm| *swarm = single_faults(&[FaultKind::VmPause], 6_000, 10_000),
     clients: |clients| {
         calm(clients);
-        clients.weights = [30, 30, 20, 0, 0, 20, 0];
+        (clients.weights, clients.keyed_per_mille) = ([30, 30, 20, 0, 0, 20, 0], 1_000);
+        clients.attempts_max = 1;
     },
     ..FAILOVERS
 };

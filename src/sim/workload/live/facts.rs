@@ -32,7 +32,7 @@ fn earliest_ballots(history: &History) -> BTreeMap<Bytes, Moment> {
         SharedAction::Put { replaces, .. } | SharedAction::Delete(replaces) => {
             matches!(replaces, Replaces::IfAbsent | Replaces::IfUnchanged(_))
         }
-        SharedAction::Read { .. } | SharedAction::Increment => false,
+        SharedAction::Read | SharedAction::Increment => false,
     };
     let shared_keys = history.shared_keys.iter().filter_map(|shared| {
         let first = shared.operations.iter().find(|operation| is_conditional(operation.action))?;

@@ -60,7 +60,7 @@ pub(super) struct LastRead {
 /// How a client carries out an operation.
 pub(super) enum Call {
     Read { r: Level, atomic: bool },
-    DirectRead { atomic: bool },
+    DirectRead,
     Insert(Bytes),
     Write(Mutation),
 }
@@ -77,9 +77,8 @@ pub(super) fn draw(
     let Some(feature) = draw_feature(features, shared, rng) else {
         let atomic = rng.chance(300);
         let is_direct = rng.chance(250);
-        let call =
-            if is_direct { Call::DirectRead { atomic } } else { Call::Read { r: Level::Majority, atomic } };
-        return (SharedAction::Read { atomic }, call);
+        let call = if is_direct { Call::DirectRead } else { Call::Read { r: Level::Majority, atomic } };
+        return (SharedAction::Read, call);
     };
     let (condition, context, replaces) = match (feature, last_read) {
         (Feature::Increment, _) => {
@@ -101,7 +100,9 @@ pub(super) fn draw(
         (_, Some(read)) if read.answer.context.is_some() && rng.chance(600) => {
             (None, read.answer.context.clone(), Replaces::Context(read.index))
         }
-        (Feature::Delete, _) if index.is_multiple_of(3) => (None, None, Replaces::Everything),
+        (Feature::Put | Feature::Expiry, _) if index % 3 == 1 => {
+            (None, None, Replaces::ReadBy(Moment::NEVER))
+        }
         (Feature::Delete, _) => (None, None, Replaces::ReadBy(Moment::NEVER)),
         (Feature::Put | Feature::Expiry, _) => (None, None, Replaces::Nothing),
     };
@@ -184,7 +185,7 @@ mod tests {
         };
         match operation.action {
             _ if operation.outcome != Outcome::Committed => Vec::new(),
-            SharedAction::Read { .. } => Vec::new(),
+            SharedAction::Read => Vec::new(),
             SharedAction::Increment => vec![Feature::Increment],
             SharedAction::Delete(replaces) => vec![of(replaces, Feature::Delete)],
             SharedAction::Put { replaces, expires: None } => vec![of(replaces, Feature::Put)],

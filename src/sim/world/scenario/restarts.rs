@@ -40,7 +40,7 @@ impl SimTarget {
         let context: Option<ContextToken> = match self.answer(
             2 * number,
             via,
-            TargetOperation::Read { key: key.clone(), r: Level::Majority, atomic: false },
+            TargetOperation::Read { key: key.clone(), r: Level::Majority, atomic: None },
         ) {
             Answer::Read(read) => read.context,
             other => panic!("restart {number}: {other:?}"),

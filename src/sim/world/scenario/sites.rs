@@ -75,7 +75,7 @@ impl Sites {
                 (self.time(via, write(Mutation::Put { value, context: None, ttl: None })), NEAREST[via % 3])
             }
             Kind::Get(r) => {
-                let took = self.time(via, TargetOperation::Read { key, r, atomic: false });
+                let took = self.time(via, TargetOperation::Read { key, r, atomic: None });
                 (took, if r == Level::One { 0 } else { NEAREST[via % 3] })
             }
             Kind::CompareAndSet => {

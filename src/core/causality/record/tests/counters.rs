@@ -62,7 +62,7 @@ fn increment_applies_to_each_numeric_sibling_and_text_siblings_survive() {
 #[test]
 fn client_that_has_read_a_counter_can_replace_or_delete_it() {
     let counter = after(&after(&absent(), increment(dot_a(1), 5)), increment(dot_a(2), 5));
-    assert_eq!(refusal(&counter, put(&[], dot_b(1), "0")), Refusal::UnseenCounter);
+    assert_eq!(refusal(&counter, put(&[], dot_b(1), "0")), Refusal::Counter);
     let replaced = after(&counter, put(&[dot_a(2)], dot_b(1), "0"));
     assert_eq!(shown(&replaced), ["0"]);
     assert_eq!(

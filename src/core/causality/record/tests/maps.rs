@@ -196,8 +196,14 @@ fn a_map_that_became_a_register_can_be_deleted_but_not_flattened() {
     let map = edited(&absent(), dot_a(1), "milk", Some(""));
     let is_map_after = |value| {
         let guard = Guard::Unchanged(map.context().clone());
-        let write =
-            ConditionalWrite { guard, value, expires: None, operation: operation(9), is_retry: false };
+        let write = ConditionalWrite {
+            is_keyed: false,
+            guard,
+            value,
+            expires: None,
+            operation: operation(9),
+            is_retry: false,
+        };
         map.next_state(Ballot { round: 9, actor: Actor(3) }, Some(&write), WallTime(9)).0.is_map()
     };
     assert!(is_map_after(Some("flat".into())) && !is_map_after(None));

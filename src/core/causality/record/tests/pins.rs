@@ -10,8 +10,21 @@ use crate::planted::{self, Planted};
 /// When the operations start that push the write under test out of the window.
 const MUCH_LATER: u64 = 1_000_000;
 
+/// A retry whose read has pinned it.
 fn retry(number: u64, put: Put) -> Put {
-    Put { pin: Pin::Required, ..attempt_of(number, put) }
+    pinned(attempt_of(number, put))
+}
+
+fn pinned(put: Put) -> Put {
+    let mut base = put.base.clone().unwrap_or_default();
+    base.announce(put.operation);
+    Put { base: Some(base), ..put }
+}
+
+fn announced(record: &Record, number: u64, is_precaution: bool) -> Result<Record, Refusal> {
+    let announcement =
+        Announcement { operation: operation(number), is_precaution, epoch: GcEpoch::default() };
+    Record::apply(&Change::Announce(announcement), Some(record)).into_record()
 }
 
 fn released(record: &Record, certified: RecordHash) -> Record {
@@ -34,18 +47,37 @@ fn with_pins(count: usize) -> Record {
 fn a_full_record_refuses_retries_but_neither_first_attempts_nor_merges() {
     let full = with_pins(PINS_MAX);
     let next = || attempt_of(2_000, put(&[], dot_b(1), "milk"));
-    assert_eq!(apply(&full, Put { pin: Pin::Required, ..next() }), Applied::Refused(Refusal::TooManyPins));
-    for pin in [Pin::No, Pin::IfOvertaken, Pin::IfRoom] {
-        assert_eq!(after(&full, Put { pin, ..next() }).pins(), PINS_MAX);
-    }
+    assert_eq!(announced(&full, 2_000, false), Err(Refusal::TooManyPins));
+    assert_eq!(announced(&full, 1, false), Ok(full.clone()), "the operation is already pinned");
+    assert_eq!(after(&full, next()).pins(), PINS_MAX);
     assert_eq!(full.merged(&after(&absent(), retry(2_000, next()))).pins(), PINS_MAX + 1);
 }
 
 #[test]
-fn first_attempt_pins_only_behind_a_much_later_operation() {
-    let record = after(&absent(), attempt_of(MUCH_LATER, put(&[], dot_a(1), "tea")));
-    let first = |started| Put { pin: Pin::IfOvertaken, ..attempt_of(started, put(&[], dot_b(1), "milk")) };
-    assert_eq!([1_000, 3_000].map(|behind| after(&record, first(MUCH_LATER - behind)).pins()), [0, 1]);
+fn precautions_fill_only_half_of_the_room() {
+    for (before, pins) in [(PINS_MAX / 2 - 1, PINS_MAX / 2), (PINS_MAX / 2, PINS_MAX / 2)] {
+        assert_eq!(announced(&with_pins(before), 2_000, true).unwrap().pins(), pins);
+    }
+}
+
+#[test]
+fn an_announcement_pins_the_attempts_that_arrive_later_in_any_order() {
+    let intent = announced(&absent(), 1, false).unwrap();
+    let [first, second] =
+        [dot_a(1), dot_b(1)].map(|dot| after(&absent(), attempt_of(1, put(&[], dot, "tea"))));
+    assert!(
+        !intent.is_empty()
+            && intent.shown_at(WallTime(0)).is_empty()
+            && intent.due_time() == Some(WallTime(1))
+    );
+    assert_eq!(codec::decode::<Record>(&codec::encode(&intent)).unwrap(), intent);
+    assert_eq!(
+        (intent.pins_missing_from(&first), intent.pins_missing_from(&absent())),
+        (vec![operation(1)], vec![])
+    );
+    let all = intent.merged(&first).merged(&second);
+    assert_eq!((all.pins(), &all), (2, &first.merged(&second).merged(&intent)));
+    assert!(all.includes(&intent) && all.pins_missing_from(&intent.merged(&first)).is_empty());
 }
 
 #[test]
@@ -84,13 +116,18 @@ fn operations_from_the_future_fill_at_most_half_of_the_window() {
 #[derive(Clone, Default)]
 struct State {
     replicas: [Record; 3],
-    /// The record that the retry has written.
-    retried: Option<Record>,
-    is_acknowledged: bool,
+    has_retried: bool,
+    /// The record that a read is writing back, and which replicas have acknowledged it.
+    sent: Option<(Record, [bool; 3])>,
+    /// The attempts that the read has returned.
+    shown: Option<[bool; 2]>,
     has_deleted: bool,
     /// The pins that a GC round has agreed to release. Each replica releases them when the round's commit reaches it.
     certified: Option<RecordHash>,
 }
+
+const ATTEMPTS: [Dot; 2] =
+    [Dot { actor: Actor(1), at: Timestamp(1) }, Dot { actor: Actor(2), at: Timestamp(1) }];
 
 const MAJORITIES: [[usize; 2]; 3] = [[0, 1], [0, 2], [1, 2]];
 
@@ -109,6 +146,35 @@ impl State {
         next
     }
 
+    /// The retry pins its operation on a majority, and then writes to B.
+    fn after_retry(&self, majority: [usize; 2]) -> Option<State> {
+        let mut next = State { has_retried: true, ..self.clone() };
+        for at in majority.into_iter().filter(|_| !planted::is(Planted::RetriesUnpinned)) {
+            next.replicas[at] = announced(&self.replicas[at], 1, false).ok()?;
+        }
+        let retry = Put {
+            base: Some(next.read(majority)),
+            is_repetition: true,
+            ..attempt_of(1, put(&[], dot_b(1), "tea"))
+        };
+        let record = apply(&next.replicas[1], retry).into_record().ok()?;
+        (!self.has_retried).then(|| next.with(1, record))
+    }
+
+    fn after_write_back(&self, at: usize) -> Option<State> {
+        let (mut sent, mut acks) = self.sent.clone()?;
+        let next = self.with(at, self.replicas[at].merged(&sent));
+        acks[at] = true;
+        for operation in next.replicas[at].pins_missing_from(&sent) {
+            sent.announce(operation);
+            acks = [false; 3];
+        }
+        Some(match acks.iter().filter(|ack| **ack).count() {
+            2 => State { sent: None, shown: Some(ATTEMPTS.map(|dot| sent.context().covers(dot))), ..next },
+            _ => State { sent: Some((sent, acks)), ..next },
+        })
+    }
+
     /// `agreeing` is the number of replicas that must hold a pin before it is released.
     fn successors(&self, later_write: &Record, agreeing: usize) -> Vec<State> {
         let mut next = Vec::new();
@@ -120,32 +186,26 @@ impl State {
             let certified = record.release_certificate(WallTime(MUCH_LATER)).filter(|certified| {
                 self.replicas.iter().filter(|other| other.has_certified_pins(*certified)).count() >= agreeing
             });
-            next.extend(certified.map(|_| State { certified, ..self.clone() }));
-        }
-        if self
-            .retried
-            .as_ref()
-            .is_some_and(|retried| self.is_on_a_majority(|record| record.includes(retried)))
-        {
-            next.push(State { is_acknowledged: true, ..self.clone() });
+            // A round releases only the pins of operations that can no longer be retried.
+            next.extend(certified.map(|_| State { certified, has_retried: true, ..self.clone() }));
+            next.extend(self.after_write_back(at));
         }
         for majority in MAJORITIES {
             let base = self.read(majority);
-            // Coordinators refuse a retry that is as old as this one would be after the later write.
-            if self.retried.is_none() && majority.contains(&1) && !base.includes(later_write) {
-                let retry = Put { base: Some(base.clone()), ..retry(1, put(&[], dot_b(1), "tea")) };
-                if let Applied::Changed { record, .. } | Applied::Adopted { record, .. } =
-                    apply(&self.replicas[1], retry)
-                {
-                    next.push(State { retried: Some(record.clone()), ..self.with(1, record) });
-                }
+            next.extend(self.after_retry(majority));
+            if self.sent.is_none() && self.shown.is_none() && base.values().contains(&"tea".into()) {
+                next.push(State { sent: Some((base.clone(), [false; 3])), ..self.clone() });
             }
-            for at in (0..3).filter(|_| self.is_acknowledged && !self.has_deleted) {
-                // The context covers only the write, as it does if the client removes one field of a map.
-                let dots = Vec::from_iter(
-                    [dot_a(1), dot_b(1)].into_iter().filter(|dot| base.context().covers(*dot)),
-                );
-                let record = after(&self.replicas[at], attempt_of(2, delete(&dots, dot_c(1))));
+            let Some(shown) = self.shown.filter(|_| !self.has_deleted) else { continue };
+            // The context covers only the write, as it does if the client removes one field of a map.
+            let dots = Vec::from_iter(
+                ATTEMPTS.into_iter().zip(shown).filter(|(_, is_shown)| *is_shown).map(|(dot, _)| dot),
+            );
+            for at in majority {
+                // A coordinator reads only if it is behind the context.
+                let own = &self.replicas[at];
+                let base = if dots.iter().all(|dot| own.context().covers(*dot)) { own } else { &base };
+                let record = after(base, attempt_of(2, delete(&dots, dot_c(1))));
                 next.push(State { has_deleted: true, ..self.with(at, record) });
             }
         }
@@ -157,13 +217,8 @@ impl State {
 fn with_other_pins(count: usize) -> Record {
     let dot = |at| Dot { actor: Actor(5), at: Timestamp(at) };
     let pin = |record, at| {
-        after(
-            &record,
-            Put {
-                operation: OperationId { started: WallTime(0), nonce: at },
-                ..retry(0, delete(&[dot(at - 1)], dot(at)))
-            },
-        )
+        let operation = OperationId { started: WallTime(0), nonce: at };
+        after(&record, pinned(Put { operation, ..delete(&[dot(at - 1)], dot(at)) }))
     };
     (1..=count as u64).fold(absent(), pin)
 }
@@ -190,9 +245,8 @@ fn can_return(agreeing: usize, other_pins: [usize; 3]) -> bool {
         }
         let mut is_new = |state: &State| {
             let hashes = state.replicas.each_ref().map(|record| record.hash(b"k"));
-            let retried =
-                state.retried.as_ref().filter(|_| !state.is_acknowledged).map(|record| record.hash(b"k"));
-            visited.insert((hashes, retried, state.is_acknowledged, state.has_deleted, state.certified))
+            let sent = state.sent.as_ref().map(|(record, acks)| (record.hash(b"k"), *acks));
+            visited.insert((hashes, state.has_retried, sent, state.shown, state.has_deleted, state.certified))
         };
         open.extend(state.successors(&later_write, agreeing).into_iter().filter(|state| is_new(state)));
     }
@@ -214,7 +268,12 @@ fn a_stranded_attempt_never_returns_at_the_cap() {
 #[test]
 fn a_stranded_attempt_can_return_if_any_rule_is_left_out() {
     assert!(can_return(2, [0; 3]), "a majority must not release a pin");
-    for bug in [Planted::RetriesUnpinned, Planted::LiveMarksEvicted] {
+    for bug in [
+        Planted::RetriesUnpinned,
+        Planted::LiveMarksEvicted,
+        Planted::UnpinnedAcknowledged,
+        Planted::ForgottenRetriesApplied,
+    ] {
         let _guard = planted::plant(Some(bug));
         assert!(can_return(3, [0; 3]), "{bug:?}");
     }

@@ -16,7 +16,7 @@ fn ballot(round: u64) -> Ballot {
 fn write(condition: Condition, value: &str, number: u64) -> ConditionalWrite {
     let value = Some(Bytes::copy_from_slice(value.as_bytes()));
     let (guard, operation) = (Guard::Condition(condition), operation(number));
-    ConditionalWrite { guard, value, expires: None, operation, is_retry: false }
+    ConditionalWrite { is_keyed: false, guard, value, expires: None, operation, is_retry: false }
 }
 
 /// Runs one ballot against a majority that holds `record`.

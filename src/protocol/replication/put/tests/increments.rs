@@ -65,19 +65,19 @@ fn retry_is_unknown_once_the_replicas_have_changed() {
 }
 
 #[test]
-fn increment_of_a_counter_deleted_elsewhere_is_undone_and_can_be_retried() {
+fn increment_of_a_counter_deleted_elsewhere_is_unknown_and_the_next_one_counts() {
     let mut harness = Harness::new();
     start_put(&mut harness, increment(5));
     // Another replica has a deletion that this node has missed.
     let deleted = overwritten(&harness.stored(), 9, None);
-    let record = harness.stored();
-    let out = harness.fetched_from(B, Some(&deleted));
-    assert_eq!(out, [harness.repair(C, &deleted), harness.replicate(C, &record)]);
-    assert_eq!(harness.run_disk(), [], "a read of this node and C could still count the increment");
-    assert_eq!(outcome(&harness.sync_disk()), (Outcome::NotApplied, Some(Code::NotReady)));
+    assert_eq!(
+        outcome(&harness.fetched_from(B, Some(&deleted))),
+        (Outcome::Unknown, Some(Code::OperationExpired))
+    );
+    harness.run_disk();
     assert_eq!(sum(&harness), [""; 0]);
-    start_put(&mut harness, increment(5));
-    assert_eq!(sum(&harness), ["5"]);
+    start_put(&mut harness, Write { operation: operation(2), ..increment(3) });
+    assert_eq!(sum(&harness), ["3"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use starling_core::wire::client::Request;
 use starling_core::wire::peer::PeerRefusal;
 
 use crate::replication::harness::{
-    B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, key, operation, put, written, written_answer,
+    B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, key, operation, pinned, put, written, written_answer,
 };
 use starling_core::id::GcEpoch;
 
@@ -92,10 +92,11 @@ fn local_replica_counts_once_it_is_synced() {
 
 #[test]
 fn keys_that_need_another_coordinator_or_hints_are_left_to_the_client() {
-    let faults: [fn(&mut Harness); 5] = [
+    let faults: [fn(&mut Harness); 6] = [
         |harness| *harness = Harness::with_members(&[B, C, STRANGER]),
         |harness| harness.peers.unreachable = vec![C],
         |harness| harness.peers.clock_offset = 2_000,
+        |harness| harness.make_unreadable(false),
         |harness| harness.limits.value_bytes_max = 0,
         |harness| assert!(harness.gained.insert(Slot::of_key(&key()))),
     ];
@@ -104,9 +105,6 @@ fn keys_that_need_another_coordinator_or_hints_are_left_to_the_client() {
         fault(&mut harness);
         assert_eq!(outcomes(&start(&mut harness, &["starling"], Level::One)), "-");
     }
-    let mut harness = Harness::new();
-    harness.make_unreadable(false);
-    assert_eq!(outcomes(&start(&mut harness, &["starling"], Level::One)[2..]), "-");
 }
 
 #[test]
@@ -148,7 +146,8 @@ fn put_that_repeats_an_unknown_insert_takes_its_dot() {
     assert_eq!(harness.reports.unresponsive, [C]);
     harness.send_request(Request::Write(Write { attempt: 2, ..put("v") }));
     harness.run_disk();
-    harness.fetched_from(B, None);
+    harness.sync_disk();
+    harness.fetched_from(B, Some(&pinned(&Default::default())));
     harness.run_disk();
     harness.sync_disk();
     assert_eq!(written_answer(&harness.stored_by(B, dot.at)).dot, Some(dot));

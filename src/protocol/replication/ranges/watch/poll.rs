@@ -250,6 +250,7 @@ impl Poll {
                 !moving.contains(slot) && self.pages.get(replica).is_some_and(|(_, page)| page.is_steady)
             };
             versions.steady = replicas.iter().filter(is_steady).copied().collect();
+            versions.is_moving = moving.contains(slot);
             let mut report = versions.report(replicas, has_gap, self.started);
             let mut at = Timestamp::default();
             for state in report.states {
@@ -282,8 +283,7 @@ impl Poll {
         let missing: Vec<String> =
             self.quorum.unanswered().filter(is_missing).map(|member| env.node.peers.name(member)).collect();
         let message = format!(
-            "a watch needs a majority of every slot's replicas, and {} got no reply from {} (unreachable, \
-             or running a version of Starling without watches)",
+            "a watch needs a majority of every slot's replicas, and {} got no reply from {}",
             env.node.peers.name(env.node.id),
             missing.join(", "),
         );

@@ -41,7 +41,14 @@ fn ballot(round: u64) -> Ballot {
 fn swap(old: &Record, round: u64) -> Record {
     let operation = OperationId { started: WallTime(round), nonce: round };
     let value = Some(round.to_string().into());
-    let write = ConditionalWrite { guard: Guard::Nothing, value, expires: None, operation, is_retry: false };
+    let write = ConditionalWrite {
+        is_keyed: false,
+        guard: Guard::Unchanged(old.context().clone()),
+        value,
+        expires: None,
+        operation,
+        is_retry: false,
+    };
     old.next_state(ballot(round), Some(&write), WallTime(0)).0
 }
 
@@ -54,6 +61,7 @@ fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
 fn report_with_steady(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
     let replicas = [OWN, B, C];
     let versions = KeyVersions {
+        is_moving: false,
         before: replicas.into_iter().zip(before.iter().copied().cloned()).collect(),
         logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
         steady: steady.to_vec(),
@@ -72,8 +80,10 @@ fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
     let two = &put(one, 2);
     assert_eq!(report(&[none; 3], &[(OWN, two), (B, one), (B, two), (C, one)]), "5 2");
     assert_eq!(report(&[two, two, none], &[(C, one), (C, two)]), "");
-    assert_eq!(report(&[two, none], &[(B, one)]), "2", "never older than what a replica had");
-    assert_eq!(report(&[one, one, none], &[(C, rival)]), "5+7");
+    assert_eq!(report(&[two, none], &[(B, one)]), "?", "never older than what a replica had");
+    let both = &one.merged(rival);
+    assert_eq!(report(&[one, one, none], &[(C, rival)]), "?", "a later get may miss a write on one replica");
+    assert_eq!(report(&[one, one, none], &[(C, rival), (C, both), (B, both)]), "5+7");
     assert_eq!(report(&[none], &[(OWN, one)]), "?", "a single replica cannot settle the state");
     assert_eq!(report(&[none; 3], &[(NodeId(99), one)]), "?", "a hint may predate tombstone GC");
 }
@@ -124,7 +134,7 @@ fn only_chosen_states_of_a_register_are_reported() {
 fn plain_write_after_the_first_ballot_is_not_reported() {
     let none = &Record::default();
     let plain = &put(none, 5);
-    let logged = [(OWN, plain), (OWN, &swap(plain, 6))];
+    let logged = [(OWN, plain), (B, plain), (OWN, &swap(plain, 6))];
     assert_eq!(report(&[none, none], &logged), "5 ?");
     assert_eq!(report(&[none, &put(none, 4)], &logged), "?", "its writer's clock may be behind");
     assert_eq!(report(&[none, &put(none, 7)], &logged), "?");
@@ -157,7 +167,8 @@ fn every_atomic_update_of_a_session_is_reported() {
     let update = |old: &Record, round: u64| {
         let (guard, value) = (Guard::Atomic(Expected::Anything), Some(round.to_string().into()));
         let operation = OperationId { started: WallTime(round), nonce: 0 };
-        let write = ConditionalWrite { guard, value, expires: None, operation, is_retry: false };
+        let write =
+            ConditionalWrite { is_keyed: false, guard, value, expires: None, operation, is_retry: false };
         old.next_state(ballot(round), Some(&write), WallTime(0)).0
     };
     let first = &update(&Record::default(), 1);

@@ -24,6 +24,8 @@ pub(super) struct KeyVersions {
     pub(super) steady: Vec<NodeId>,
     /// Whether a member has logged the key that neither is a replica nor is becoming one.
     pub(super) is_logged_elsewhere: bool,
+    /// Whether a ring change is moving the key, so that a majority of its old replicas is no quorum.
+    pub(super) is_moving: bool,
 }
 
 /// A page's entry for one key.
@@ -80,10 +82,13 @@ impl KeyVersions {
         let mut report = if self.of_replicas(replicas).any(|record| record.accepted().is_some()) {
             self.of_register(news, replicas)
         } else {
-            let states = self.merged(&news);
+            let mut states = self.merged(&news);
             let is_undecided = states.last().is_some_and(|last| {
-                self.has_write_missing_from(last, &news) || self.has_value_missing_from(last, replicas)
+                !self.is_on_majority(last, replicas)
+                    || self.has_write_missing_from(last, &news)
+                    || self.has_value_missing_from(last, replicas)
             });
+            states.retain(|state| self.is_on_majority(state, replicas));
             Report { states, is_undecided }
         };
         // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
@@ -104,6 +109,19 @@ impl KeyVersions {
             || !elsewhere.is_empty()
             || (is_lone && is_old && held_before(&|held| held.context().is_empty()) >= majority);
         report
+    }
+
+    /// Whether every later majority read sees this state or a successor. As for the acknowledgement of a write, the
+    /// replicas must also agree on which of its operations are pinned.
+    fn is_on_majority(&self, state: &Record, replicas: &[NodeId]) -> bool {
+        planted!(WatchShowsMinorityWrites => return true);
+        let holds = |held: &Record| {
+            held.context().dominates(state.context())
+                && held.pins_missing_from(state).is_empty()
+                && state.pins_missing_from(held).is_empty()
+        };
+        let holders = replicas.iter().filter(|replica| self.of_replicas(&[**replica]).any(holds));
+        !self.is_moving && holders.count() > replicas.len() / 2
     }
 
     /// Whether [`absorb`] has left a write out of `state`. A GC round may have removed it, but it may also have been

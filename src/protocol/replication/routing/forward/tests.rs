@@ -1,10 +1,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::Dot;
-use starling_core::id::{Actor, NodeId};
+use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
-use starling_core::time::Timestamp;
 use starling_core::wire::client::{
     Answer, Code, Mutation, Outcome, Problem, Replace, Request, Write, Written,
 };
@@ -186,17 +184,6 @@ fn replica_that_finds_a_retry_too_old_does_not_end_the_wait_for_the_first() {
 }
 
 #[test]
-fn retry_is_not_reported_as_too_old_while_another_request_may_take_effect() {
-    let expired = Answer::Written(uncommitted(Outcome::Unknown, Problem::new(Code::OperationExpired, "no")));
-    let (mut harness, replicas) = non_replica();
-    harness.peers.unreachable = replicas[1..].to_vec();
-    harness.send_request(Request::Write(Write { w: starling_core::wire::client::Level::One, ..put("v1") }));
-    harness.wait_for(FIRST_PAUSE);
-    let out = harness.answered_by(replicas[0], expired);
-    assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::Timeout)), "the replica was asked twice");
-}
-
-#[test]
 fn forwarded_write_is_unknown_when_one_replica_refuses_and_another_is_silent() {
     let (mut harness, replicas) = non_replica();
     harness.send_request(write());
@@ -337,16 +324,6 @@ fn increment_goes_to_a_second_replica_only_after_the_first_has_refused_it() {
     assert_eq!(out, [harness.forward(replicas[1], TIMEOUT * 7 / 8, increment(1))]);
     let out = harness.wait_for(FIRST_PAUSE);
     assert_eq!(out, [harness.forward(replicas[1], left, increment(2))], "the refusing replica is skipped");
-}
-
-#[test]
-fn withdrawal_of_an_increment_is_relayed_to_the_client() {
-    let (mut harness, replicas) = non_replica();
-    harness.send_request(Request::Write(increment(5)));
-    let refusal = uncommitted(Outcome::NotApplied, Problem::new(Code::NotReady, "deleted"));
-    let dot = Dot { actor: Actor(1), at: Timestamp(1) };
-    let withdrawal = Answer::Written(Written { dot: Some(dot), ..refusal });
-    assert_eq!(harness.answered_by(replicas[0], withdrawal.clone()), [harness.respond(withdrawal)]);
 }
 
 #[test]

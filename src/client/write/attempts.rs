@@ -1,0 +1,119 @@
+//! The attempts of one operation: where they go, and what their responses mean.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use starling_core::causality::OPERATION_LIFETIME;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write, Written};
+use starling_core::wire::frame::LARGE_BYTES;
+
+use super::outcome::{FailedWrite, ReportedCopies, WriteResult};
+use super::plan::Plan;
+use crate::cluster::Cluster;
+use crate::cluster::latency::RequestKind;
+use crate::cluster::node_time::NodeTime;
+use crate::cluster::routing::Preference;
+use crate::operation::outcome::{AttemptOutcome, OperationOutcome};
+use crate::operation::{self, Effect, Interpretation, Operation, Policy, Target};
+
+/// A longer value costs its coordinator more than the sync, so it gains little from group commit.
+const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
+
+/// Sends `write` and its retries. `synchronised_with` is the node whose time the client has just adopted.
+pub(super) async fn run(
+    cluster: &Arc<Cluster>,
+    write: Write,
+    plan: &Plan,
+    synchronised_with: Option<NodeId>,
+) -> WriteResult {
+    let (mut reported, mut found) = (ReportedCopies::default(), None);
+    let attempts = Attempts {
+        write: &write,
+        reported: &mut reported,
+        found: &mut found,
+        cluster,
+        time: write.depends_on_time().then(|| plan.computed_at.unwrap_or_else(|| cluster.time())),
+        is_synchronised: Cell::new(synchronised_with.is_some()),
+    };
+    let policy =
+        Policy { first_node: synchronised_with.or(plan.first_node), ..policy(cluster, &write, plan) };
+    operation::run(cluster, policy, attempts).await.map_err(|failure| {
+        let found = found.filter(|_| failure.outcome == OperationOutcome::NotApplied);
+        Box::new(FailedWrite { failure, reported, found })
+    })
+}
+
+fn policy<'a>(cluster: &'a Cluster, write: &'a Write, plan: &Plan) -> Policy<'a> {
+    let (mutation, bytes) = (&write.mutation, write.mutation.value_bytes());
+    let preference = match plan.is_key_busy || write.needs_first_replica() {
+        true => Some(Preference::First),
+        false => (bytes > SMALL_VALUE_BYTES_MAX).then_some(Preference::LeastBusy),
+    };
+    let throttle = match bytes > LARGE_BYTES {
+        true => Some((&cluster.large_write_throttle, bytes)),
+        false => (!mutation.is_urgent()).then_some((&cluster.write_throttle, 1)),
+    };
+    let target = cluster.via().map_or(Target::Key(&write.key), Target::Node);
+    Policy {
+        kind: RequestKind::of_write(write),
+        effect: if mutation.is_increment() { Effect::Increment } else { Effect::Write },
+        preference,
+        throttle,
+        last_start: cluster.now() + OPERATION_LIFETIME,
+        ..cluster.policy(target, plan.options)
+    }
+}
+
+struct Attempts<'a> {
+    write: &'a Write,
+    reported: &'a mut ReportedCopies,
+    found: &'a mut Option<Written>,
+    cluster: &'a Cluster,
+    /// The estimate of node time that nodes must verify.
+    time: Option<NodeTime>,
+    /// Whether the next attempt goes to the node whose time the client has just adopted. Only a slow network could
+    /// fail that node's check. The other nodes still check, because that node may have lost time.
+    is_synchronised: Cell<bool>,
+}
+
+impl Operation for Attempts<'_> {
+    type Output = Written;
+
+    fn request(&self, attempt: u32) -> Request {
+        let is_checked = !self.is_synchronised.take();
+        let sent = self.time.filter(|_| is_checked).map(|time| time.at(self.cluster.now()));
+        Request::Write(Write { attempt: self.write.attempt - 1 + attempt, sent, ..self.write.clone() })
+    }
+
+    fn interpret(&mut self, answer: Answer) -> Interpretation<Written> {
+        let written = match answer {
+            Answer::Written(written) if is_well_formed(&written, self.write) => written,
+            Answer::Refused(problem) => return Interpretation::refused_write(problem),
+            _ => return Interpretation::wrong_kind(),
+        };
+        let outcome = match written.outcome {
+            Outcome::Committed => return Interpretation::Success(written),
+            Outcome::Unknown => AttemptOutcome::Unknown,
+            Outcome::NotApplied => AttemptOutcome::NotApplied,
+        };
+        let no_reason = || Problem::new(Code::Unavailable, "too few of the key's replicas have the write");
+        let problem = written.problem.clone().unwrap_or_else(no_reason);
+        if written.found.is_some() {
+            *self.found = Some(written);
+        } else if outcome == AttemptOutcome::Unknown {
+            self.reported.add(written);
+        }
+        Interpretation::Failure(outcome, problem)
+    }
+}
+
+/// A decided conditional write has either its new dot or the key's state. For an atomic update, that has a revision.
+fn is_well_formed(written: &Written, write: &Write) -> bool {
+    match &written.found {
+        Some(found) => found.revision.is_some() || write.mutation.as_replace().is_none(),
+        None => {
+            written.dot.is_some() || written.outcome != Outcome::Committed || !write.mutation.is_conditional()
+        }
+    }
+}

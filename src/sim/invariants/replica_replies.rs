@@ -1,0 +1,173 @@
+//! Part of invariant 36: a replica's replies agree with the request and with its disk.
+//!
+//! A wrong reply harms a client only if the other replicas do not make up for it. This checker looks at each reply.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use starling_core::causality::{Change, OperationId, Record};
+use starling_core::id::{NodeId, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::stored_value::StoredValue;
+use starling_core::time::WallTime;
+use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::keys::{KeyRange, KeysMessage};
+use starling_core::wire::peer::PeerMessage::{self, *};
+use starling_core::wire::peer::{Purpose, Repetition};
+use starling_protocol::input::Input;
+use starling_protocol::node::Node;
+use starling_protocol::slots::table::SlotStatus::Rebuilding;
+use starling_protocol::storage::op::DiskRequest;
+
+use super::preconditions::Unmet;
+use crate::disk::Disk;
+
+/// The requests that one process has received.
+#[derive(Default)]
+pub(crate) struct ReplicaReplies {
+    /// The operations that this node has told a retry it has pinned.
+    pinned: BTreeSet<OperationId>,
+    /// What stood against an acknowledgement when a request first arrived.
+    obstacles: BTreeMap<(NodeId, RequestId), Obstacles>,
+    /// When the value of each write must expire, by its client's request.
+    expiries: BTreeMap<OperationId, BTreeSet<Option<WallTime>>>,
+    /// The keys that this process has written.
+    keys: BTreeSet<Bytes>,
+    /// The range of each request for a page, and the records in it when the request arrived.
+    pages: BTreeMap<(NodeId, RequestId), (KeyRange, SlotDigest, Records)>,
+}
+
+type Records = Vec<(Bytes, StoredValue)>;
+
+struct Obstacles {
+    key: Bytes,
+    is_rebuilding: bool,
+    /// The pinned operations whose marks the record has without a pin.
+    unpinned: Vec<OperationId>,
+}
+
+impl ReplicaReplies {
+    /// Called before the node handles an input.
+    pub(crate) fn input(&mut self, node: &Node, disk: &Disk, input: &Input) {
+        match input {
+            Input::Client { request: Request::Write(write), .. }
+            | Input::Peer { message: Forward { ask: Request::Write(write), .. }, .. } => {
+                let expires = write.mutation.ttl().map(|ttl| write.operation.started.plus(ttl));
+                self.expiries.entry(write.operation).or_default().insert(expires);
+            }
+            Input::Peer { from, message: Replicate { request, key, record, purpose, .. } }
+                if *purpose != Purpose::Copy =>
+            {
+                let marked = record.operations().iter().map(|mark| mark.operation);
+                let unpinned = marked
+                    .filter(|operation| self.pinned.contains(operation) && !record.is_pinned(*operation));
+                let (key, is_rebuilding) =
+                    (key.clone(), node.slots().status(Slot::of_key(key)) == Rebuilding);
+                // A coordinator that rereads its record sends it under the same id, and the acknowledgement may be for either.
+                let unpinned = Vec::from_iter(unpinned);
+                self.obstacles
+                    .entry((*from, *request))
+                    .and_modify(|first| first.unpinned.retain(|operation| unpinned.contains(operation)))
+                    .or_insert(Obstacles { key, is_rebuilding, unpinned });
+            }
+            Input::Peer { from, message: Keys(KeysMessage::Ask { request, range, digest, .. }) } => {
+                let keys = self.keys.iter().filter(|key| range.contains(key));
+                let records = keys.filter_map(|key| Some((key.clone(), disk.peek(key)??))).collect();
+                // A listing asks for several ranges under one id, and their replies can overtake each other.
+                if self.pages.insert((*from, *request), (range.clone(), *digest, records)).is_some() {
+                    self.pages.insert((*from, *request), (range.clone(), *digest, Vec::new()));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks a message to `to`. `request` is the input that it replies to, if that is known.
+    pub(crate) fn check_message(
+        &mut self,
+        node: &Node,
+        disk: &Disk,
+        to: NodeId,
+        request: Option<&Input>,
+        message: &PeerMessage,
+    ) -> Unmet {
+        match (request, message) {
+            (
+                Some(Input::Peer {
+                    message: Fetch { attempt: Some(Repetition::Certain(operation)), .. },
+                    ..
+                }),
+                Fetched { record: Some(record), .. },
+            ) if record.is_pinned(*operation) => _ = self.pinned.insert(*operation),
+            (_, Stored { request, .. }) => {
+                let Obstacles { key, is_rebuilding, unpinned } = self.obstacles.get(&(to, *request))?;
+                if *is_rebuilding && node.slots().status(Slot::of_key(key)) == Rebuilding {
+                    return Some("acknowledges a record while it rebuilds the slot");
+                }
+                let is_pinned = |operation: &OperationId| {
+                    stored(disk, key).is_some_and(|record| record.is_pinned(*operation))
+                };
+                return unpinned
+                    .iter()
+                    .any(is_pinned)
+                    .then_some("acknowledges a record that lacks one of its pins");
+            }
+            (_, Keys(KeysMessage::Page { request, page, .. })) => {
+                let (range, digest, records) = self.pages.get(&(to, *request))?;
+                // The ring may have changed while the page waited for a sync.
+                let view = node.ring_view().filter(|view| view.digest() == *digest)?;
+                let is_missing = |(key, before): &(Bytes, StoredValue)| {
+                    range.reaches(page.through.as_ref(), key)
+                        && page.keys.iter().all(|(listed, _)| listed != key)
+                        && view.slot(Slot::of_key(key)).is_replica(node.id())
+                        && [before.open(key).ok(), stored(disk, key)]
+                            .iter()
+                            .all(|record| record.as_ref().is_some_and(has_lasting_value))
+                };
+                return records.iter().any(is_missing).then_some("omits a stored key from a page");
+            }
+            _ => {}
+        }
+        None
+    }
+
+    pub(crate) fn check_disk_request(&mut self, request: &DiskRequest) -> Unmet {
+        let DiskRequest::Update { key, change, .. } = request else { return None };
+        if !self.keys.contains(key) {
+            self.keys.insert(key.clone());
+        }
+        let Change::Put(put) = change else { return None };
+        let is_wrong = put.value().is_some() && !self.expiries.get(&put.operation)?.contains(&put.expires());
+        is_wrong.then_some("stores a value with another expiry time than its client asked for")
+    }
+
+    /// Checks the response to a direct read.
+    pub(crate) fn check_answer(node: &Node, disk: &Disk, ask: &Request, answer: &Answer) -> Unmet {
+        let (Request::DirectRead(read), Answer::Direct(Some(reply))) = (ask, answer) else { return None };
+        let slot = node.ring_view()?.slot(Slot::of_key(&read.key));
+        if !slot.is_replica(node.id())
+            || reply.digest != slot.digest
+            || 2 * usize::from(reply.majority) <= slot.read_set().len()
+        {
+            return Some("answers a direct read for other replicas than the key's");
+        }
+        let record = stored(disk, &read.key).filter(|record| record.hash(&read.key) == reply.hash)?;
+        let shown = reply.shown.as_ref()?;
+        if record.is_unsettled() {
+            return Some("shows a direct read a state that may never be chosen");
+        }
+        let [sent, held] = [&shown.values[..], record.siblings()]
+            .map(|all| BTreeSet::from_iter(all.iter().flat_map(|sibling| &sibling.value)));
+        (sent != held && !record.is_counter())
+            .then_some("shows a direct read other values than those of its hash")
+    }
+}
+
+fn stored(disk: &Disk, key: &Bytes) -> Option<Record> {
+    disk.peek(key)??.open(key).ok()
+}
+
+fn has_lasting_value(record: &Record) -> bool {
+    !record.has_expiry() && record.siblings().iter().any(|sibling| sibling.value.is_some())
+}
