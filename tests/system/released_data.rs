@@ -292,3 +292,8 @@ fn cluster_of_format_11_opens_whole() {
 fn cluster_of_format_13_opens_whole() {
     cluster_opens_whole(13);
 }
+
+#[test]
+fn cluster_of_format_14_opens_whole() {
+    cluster_opens_whole(14);
+}

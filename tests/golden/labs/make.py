@@ -121,7 +121,7 @@ def write_to_all_nodes():
     if FORMAT == 8:
         load([{"key": "job", "value": shell(["get job"])[0]["values"][0], **EXPIRY}])
     if FORMAT >= 10:
-        spawn("gateway", "gateway", "--redis", f"127.0.0.1:{REDIS_PORT}", "--http", f"127.0.0.1:{HTTP_PORT}", *CONNECT)
+        spawn("gateway", "gateway", *["--no-auth"] * (FORMAT >= 14), "--redis", f"127.0.0.1:{REDIS_PORT}", "--http", f"127.0.0.1:{HTTP_PORT}", *CONNECT)
         wait_for("the gateway serves", lambda: "PONG" in redis("ping\n"))
         replies = redis(REDIS_WRITES)
         assert "error" not in replies, replies
