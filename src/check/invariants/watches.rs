@@ -48,11 +48,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let is_expiring = history.allows(Exemption::WatchedExpiry)
             && (may_expire_to(read, last)
                 || may_lag && !read.expiring.is_empty() && may_expire_to(last, read));
-        // Like a read, a watch may report a write that was on only one disk, which was then lost.
-        let may_be_lost = history.lost_disks.iter().any(|disk| disk.may_have_held(key, None))
-            && last.context != read.context
-            && last.context.dominates(&read.context);
-        (last.values != read.values && !is_expiring && !may_be_lost).then(|| {
+        (last.values != read.values && !is_expiring).then(|| {
             let evidence = format!("the watch last reported {last:?}, but a read returns {read:?}");
             Violation::of_key(Invariant::Watches, key, (watch.since, Moment::NEVER), evidence)
         })

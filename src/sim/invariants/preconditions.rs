@@ -32,7 +32,7 @@ pub(super) type Unmet = Option<&'static str>;
 /// Far more than skew and delays can explain.
 const TIME_AHEAD_MAX: Duration = Duration::from_secs(5);
 
-/// What another node has done for this one.
+/// The kind of request that another node has served for this one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Service {
     /// It has returned its record, for a read or a promise.

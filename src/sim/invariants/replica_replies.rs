@@ -28,7 +28,7 @@ use crate::disk::Disk;
 pub(crate) struct ReplicaReplies {
     /// The operations that this node has told a retry it has pinned.
     pinned: BTreeSet<OperationId>,
-    /// What stood against an acknowledgement when a request first arrived.
+    /// The reasons not to acknowledge each request, as of its first arrival.
     obstacles: BTreeMap<(NodeId, RequestId), Obstacles>,
     /// When the value of each write must expire, by its client's request.
     expiries: BTreeMap<OperationId, BTreeSet<Option<WallTime>>>,
