@@ -53,9 +53,15 @@ async fn acquire(sim: &mut SimClient, name: Bytes) -> Option<(Lease, usize)> {
     Some((lease, terms.len() - 1))
 }
 
-/// Renews the lease a few times, and then releases it or lets it expire.
+/// Renews the lease a few times, sometimes too late, and then releases it or lets it expire.
 async fn hold(sim: &mut SimClient, mut lease: Lease, term: usize) {
     while sim.pause(PAUSE_MAX).await && sim.rng.chance(600) && !lease.remaining().is_zero() {
+        if sim.rng.chance(100) {
+            sim.sleep_until(sim.now() + lease.remaining()).await;
+            if !sim.pause(3 * PAUSE_MAX).await {
+                return;
+            }
+        }
         // A renewal whose response takes longer than the TTL has expired by the time it arrives.
         if lease.renew().await == Ok(true) && !lease.remaining().is_zero() {
             sim.history().leases[term].until = sim.now() + lease.remaining();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use starling_check::history::Listing;
+use starling_client::{KeyPage, List};
 use starling_core::wire::client::{Level, ListKeys, ListedKeys};
 use starling_core::wire::keys::KeyRange;
 
@@ -13,7 +14,10 @@ pub(super) async fn run(mut sim: SimClient) {
     while sim.pause(Duration::from_millis(300)).await {
         let range = rest.unwrap_or_else(|| all_keys(&mut sim));
         let r = if sim.rng.index(4) == 0 { Level::One } else { Level::Majority };
-        rest = list_page(&mut sim, range, r).await;
+        rest = match r == Level::Majority && sim.rng.chance(400) {
+            true => fill_page(&mut sim, range).await,
+            false => list_page(&mut sim, range, r).await,
+        };
     }
     // In the final phase, one full listing must complete.
     let _required = sim.enter(Phase::Final).await;
@@ -39,6 +43,19 @@ async fn list_page(sim: &mut SimClient, range: KeyRange, r: Level) -> Option<Key
     };
     let rest = through.as_ref().map(|through| range.clone().after(through));
     let (client, ended) = (sim.id(), sim.now());
+    sim.history().listings.push(Listing { client, range, r, through, keys, undecided, invoked, ended });
+    rest
+}
+
+/// Like [`list_page`], but the library fills the page from several requests, and reads the undecided keys.
+async fn fill_page(sim: &mut SimClient, range: KeyRange) -> Option<KeyRange> {
+    let list = sim.client.list("").from(&range.from).limit([2, 3, 1_000][sim.rng.index(3)]);
+    let (list, invoked) = (range.to.iter().fold(list, List::to), sim.now());
+    let Ok(KeyPage { keys, next: through }) = if range.reverse { list.reverse() } else { list }.await else {
+        return Some(range);
+    };
+    let rest = through.as_ref().map(|through| range.clone().after(through));
+    let (client, ended, r, undecided) = (sim.id(), sim.now(), Level::Majority, Vec::new());
     sim.history().listings.push(Listing { client, range, r, through, keys, undecided, invoked, ended });
     rest
 }
