@@ -199,11 +199,10 @@ impl Ordinary {
         }
         self.end(if written.outcome == Outcome::Unknown { Ending::Unknown } else { Ending::NotApplied });
         let history = &mut *self.sim.history();
-        // Operations from before a long step back fill the deduplication window, so every retry is refused.
-        let has_stepped = !history.retries_are_exact && !history.time_steps.is_empty();
+        // If the clocks are far apart or have stepped back, operations from the future make a record refuse every retry.
         let excuse = match written.problem {
             Some(problem) if self.is_full(problem.code) => Exemption::LowLimits,
-            _ if written.outcome == Outcome::Unknown && has_stepped => Exemption::WideSkew,
+            _ if written.outcome == Outcome::Unknown && !history.retries_are_exact => Exemption::WideSkew,
             _ => return false,
         };
         history.excused.extend(history.operations[index].must_succeed_by.take().map(|_| excuse));
