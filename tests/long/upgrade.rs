@@ -267,8 +267,13 @@ fn old_node_and_old_client_are_refused_and_change_nothing() {
     cluster.run_old("put fruit apple --w all").ok();
     cluster.nodes.drain(..2).for_each(stop);
     cluster.nodes.splice(..0, [cluster.start(0, &[]), cluster.start(1, &[])]);
-    let refusals =
-        |cluster: &Cluster| cluster.nodes[0].log().lines().filter(|line| line.contains(REFUSAL)).count();
+    // The old node is reported once for the connections that n1 dials, and once for those that it accepts.
+    let refusals = |cluster: &Cluster| {
+        let log = cluster.nodes[0].log();
+        let lines = || log.lines().filter(|line| line.contains(REFUSAL));
+        let dialled = lines().filter(|line| line.contains("cannot reach a peer")).count();
+        dialled.max(lines().count() - dialled)
+    };
     eventually("n1 reports the old node", || refusals(&cluster) > 0);
     eventually("the upgraded nodes serve", || cluster.run_new("put new yes").code == Some(0));
 
