@@ -77,7 +77,7 @@ fn live_messages_are_drawn_and_die_at_a_cut_link() {
     eventually("the message dies", || {
         browser.count(".message.lost") > 0 && browser.count(".flight.dead") > 0
     });
-    assert_eq!(browser.text("#key-marks [data-node=n1]"), "apple{n1: 2}");
+    browser.sees("#key-marks [data-node=n1]", "apple{n1: 2}");
     lab.run("heal").ok();
     lab.run("wait").ok();
 

@@ -12,7 +12,7 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.click("#show-scenarios");
     browser.sees("#scenario-list", "Partitions");
-    browser.fill("#scenario-filter", "SLOPPY");
+    browser.fill("#scenario-filter", "SLOPPY SUCCEED");
     pictures::take(&browser, "scenarios");
     browser.send_keys("#scenario-filter", ENTER);
     browser.sees("#guide-title", "Sloppy");
