@@ -28,7 +28,7 @@ mod siblings;
 mod version_vector;
 
 pub use age::RecordAge;
-pub use context::{ClusterSecret, ContextError, ContextToken, Keyring};
+pub use context::{ClusterSecret, ContextError, ContextToken};
 pub use dot::Dot;
 pub use key_state::KeyState;
 pub use operation::{

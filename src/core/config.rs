@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::causality::{ClusterSecret, OPERATIONS_MAX, Record};
+use crate::causality::{OPERATIONS_MAX, Record};
 use crate::codec::DECODED_BYTES_MAX;
 use crate::ring::entry::Name;
 use crate::ring::member::{Weight, Zone};
@@ -50,8 +50,6 @@ pub struct NodeConfig {
     pub antientropy: AntiEntropyConfig,
     /// Tombstone GC.
     pub gc: GcConfig,
-    /// The secrets that sign contexts; see [`Keyring`](crate::causality::Keyring).
-    pub secrets: Vec<Option<ClusterSecret>>,
 }
 
 impl NodeConfig {
@@ -75,7 +73,6 @@ impl NodeConfig {
             antientropy: AntiEntropyConfig::default(),
             gc: GcConfig::default(),
             hints: HintConfig::default(),
-            secrets: Vec::new(),
         }
     }
 }

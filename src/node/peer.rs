@@ -58,6 +58,12 @@ impl Peer {
             }
             table => table?,
         };
+        if table.remove("secrets").is_some() {
+            tracing::info!(
+                "dropped the setting `secrets` from {}: nodes now share one secret",
+                path.display()
+            );
+        }
         let invalid = |error| ConfigError::Syntax { path: path.clone(), error: Box::new(error) };
         let invited = table.remove(INVITED_TABLE).map(toml::Value::try_into).transpose().map_err(invalid)?;
         Ok(Some(Peer { data: data.to_owned(), settings: table.try_into().map_err(invalid)?, invited }))
@@ -80,8 +86,8 @@ impl Peer {
         let all = flags.or(std::mem::take(&mut self.settings));
         let log = LogSettings::default();
         self.settings = Settings { data: None, recover: None, accept_loss: None, faults: None, log, ..all };
-        let Settings { ca, cert, key, secrets, http, .. } = &mut self.settings;
-        for path in [ca, cert, key, secrets, &mut http.tokens].into_iter().flatten() {
+        let Settings { ca, cert, key, http, .. } = &mut self.settings;
+        for path in [ca, cert, key, &mut http.tokens].into_iter().flatten() {
             *path = std::path::absolute(&path).unwrap_or(path.clone());
         }
     }

@@ -79,7 +79,6 @@ impl Startup {
             }
         };
         credentials.revoke(config.revoked.clone());
-        config.read_secrets()?;
 
         let peer =
             peer.or_else(|| config.names.follows_machine().then(|| Peer::new(data))).map(|mut peer| {

@@ -46,7 +46,7 @@ pub enum Input {
     /// Proposes the next ring version. Has no effect if it does not follow from the current version, or if
     /// the members choose a different one.
     ProposeRing(VersionedRing),
-    /// The configuration was reloaded. Only the limits, replication and hint settings, secrets and repair
+    /// The configuration was reloaded. Only the limits, replication and hint settings, and repair
     /// rates take effect.
     Reconfigure(Box<NodeConfig>),
     /// Starts a graceful shutdown: the node notifies the other members and stops accepting new work.

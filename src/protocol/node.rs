@@ -54,7 +54,6 @@ mod status;
 
 use std::net::SocketAddr;
 
-use starling_core::causality::Keyring;
 use starling_core::codec;
 use starling_core::config::NodeConfig;
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId};
@@ -366,10 +365,10 @@ impl Node {
     fn reconfigure(
         &mut self,
         now: Now,
-        NodeConfig { limits, replication, hints, antientropy, secrets, .. }: NodeConfig,
+        NodeConfig { limits, replication, hints, antientropy, .. }: NodeConfig,
     ) {
         self.antientropy.budget_mut().set_rates(now.monotonic, &antientropy);
-        self.config = NodeConfig { limits, replication, hints, secrets, ..self.config.clone() };
+        self.config = NodeConfig { limits, replication, hints, ..self.config.clone() };
     }
 
     fn on_stop(&mut self, now: Now, out: &mut Vec<Output>) {
@@ -420,10 +419,7 @@ impl Node {
             directory: self.membership.runs().directory(),
             config: &self.config.replication,
             limits: &self.config.limits,
-            keyring: Keyring {
-                bootstrap: &self.membership.cluster()?.secret,
-                configured: &self.config.secrets,
-            },
+            secret: &self.membership.cluster()?.secret,
             writes: &mut self.writes,
             reads: &mut self.reads,
             hint_holders: &mut self.handoff.holders,

@@ -6,7 +6,6 @@
 
 mod description;
 mod memory_limit;
-pub mod secrets;
 mod table_macros;
 mod tables;
 
@@ -53,8 +52,6 @@ pub struct ServerConfig {
     pub credentials: Option<CredentialFiles>,
     /// See [`Settings::revoked`].
     pub revoked: BTreeMap<String, i64>,
-    /// The file of secrets that sign contexts; `None` means the secret generated at bootstrap.
-    pub secrets: Option<PathBuf>,
     /// Whether faults may be injected into the node's socket. Never enable this in production.
     pub faults: bool,
     /// Whether to rebuild the node from the other replicas if its data is missing or untrusted.
@@ -64,14 +61,6 @@ pub struct ServerConfig {
     pub http: HttpConfig,
     /// The listeners for Redis clients.
     pub redis: RedisConfig,
-}
-
-impl ServerConfig {
-    /// Reads the file of secrets, if there is one.
-    pub fn read_secrets(&mut self) -> Result<(), String> {
-        self.node.secrets = self.secrets.as_deref().map(secrets::load).transpose()?.unwrap_or_default();
-        Ok(())
-    }
 }
 
 /// The settings of the Redis gateway in a node's process. It accepts the tokens in [`HttpConfig::tokens`].
@@ -210,8 +199,6 @@ pub struct Settings {
     pub cert: Option<PathBuf>,
     /// The node's private key.
     pub key: Option<PathBuf>,
-    /// The file of secrets that sign contexts.
-    pub secrets: Option<PathBuf>,
     /// For each client URI, a Unix time. Its certificates are rejected unless their validity began later.
     #[serde(default)]
     pub revoked: BTreeMap<String, i64>,
@@ -306,7 +293,6 @@ impl Settings {
             ca: self.ca.or(other.ca),
             cert: self.cert.or(other.cert),
             key: self.key.or(other.key),
-            secrets: self.secrets.or(other.secrets),
             http: self.http.or(other.http),
             redis: self.redis.or(other.redis),
             log: self.log.or(other.log),
@@ -332,13 +318,8 @@ impl Settings {
     pub fn resolve(self) -> Result<ServerConfig, ConfigError> {
         let setting = |setting, reason: String| ConfigError::Setting { setting, reason };
         let data = self.data()?.to_owned();
-        let files = [
-            ("ca", &self.ca),
-            ("cert", &self.cert),
-            ("key", &self.key),
-            ("secrets", &self.secrets),
-            ("http.tokens", &self.http.tokens),
-        ];
+        let files =
+            [("ca", &self.ca), ("cert", &self.cert), ("key", &self.key), ("http.tokens", &self.http.tokens)];
         if let Some((name, _)) = files.iter().find(|(_, file)| file.as_deref() == Some(Path::new(""))) {
             return Err(setting(name, "the path is empty; name a file, or remove the setting".to_owned()));
         }
@@ -397,7 +378,6 @@ impl Settings {
             listen,
             names,
             credentials,
-            secrets: self.secrets,
             revoked: self.revoked,
             faults: self.faults.unwrap_or(false),
             recover: self.recover.unwrap_or(false),

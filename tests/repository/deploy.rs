@@ -40,7 +40,6 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
             "ca",
             "cert",
             "key",
-            "secrets",
             "listen",
             "listen_tls",
             "listen_metrics",

@@ -11,7 +11,7 @@ use ureq::http::{HeaderMap, Request};
 use crate::lab::poll;
 use crate::program::{Node, PATIENCE, Place, Ran, eventually, free_address, wait};
 
-/// The files of a node or client `NAME` are `NAME.toml`, `NAME.ca`, `NAME.pem`, `NAME.key` and `NAME.secrets`.
+/// The files of a node or client `NAME` are `NAME.toml`, `NAME.ca`, `NAME.pem` and `NAME.key`.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) addresses: Vec<String>,
@@ -51,10 +51,9 @@ impl Cluster {
             cluster.issue("old", &name);
             cluster.trust(&["old"], &name);
             cluster.write(&format!("{name}.toml"), settings);
-            cluster.write(&format!("{name}.secrets"), "founding");
             let line = format!(
                 "node --name {name} --data @{name} --listen {address} --found {size} --seed {} --config @{name}.toml --ca @{name}.ca \
-                 --cert @{name}.pem --key @{name}.key --secrets @{name}.secrets --tokens @tokens --http 127.0.0.1:0 --https 127.0.0.1:0",
+                 --cert @{name}.pem --key @{name}.key --tokens @tokens --http 127.0.0.1:0 --https 127.0.0.1:0",
                 cluster.addresses.join(",")
             );
             let mut command = cluster.with_words(&line, |words| cluster.place.command(words));

@@ -80,8 +80,6 @@ enum CertCommand {
         #[arg(long, value_parser = clap::value_parser!(i64).range(1..=36_500))]
         days: Option<i64>,
     },
-    /// Print a new secret for signing causal contexts, as one line for `starling node --secrets FILE`
-    Secret,
 }
 
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
@@ -118,11 +116,6 @@ impl CertArgs {
                 let authority = load(&authority, days)?.issuing_for_hosts(hosts);
                 let issued = authority.issue_node(&cluster, &name).map_err(Failure::failed)?;
                 save(&issued, &out, &name)?;
-            }
-            CertCommand::Secret => {
-                let mut key = [0; 32];
-                getrandom::fill(&mut key).map_err(Failure::failed)?;
-                output::line(&data_encoding::HEXLOWER.encode(&key));
             }
             CertCommand::Client { authority, name, access, out, days } => {
                 let issued = load(&authority, days)?

@@ -47,8 +47,8 @@ host without a port, or a port alone, which means loopback.
 
 Settings can also be given in a file (--config), mostly under the same names; see \
 deploy/node.example.toml. Flags override the file, which overrides the one that STARLING_SHARED_SETTINGS \
-names. A running node reloads both files, its certificates, its \
-secrets and its tokens when they change. SIGHUP reloads them immediately, unless stderr is a terminal, in \
+names. A running node reloads both files, its certificates \
+and its tokens when they change. SIGHUP reloads them immediately, unless stderr is a terminal, in \
 which case it stops the node.
 
 Examples:
@@ -148,10 +148,6 @@ pub(crate) struct NodeArgs {
     /// File of tokens for HTTP and Redis clients, written by `starling token` [file: http.tokens]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
-    /// File of secrets for signing causal contexts, from `starling cert secret` [default: the secret
-    /// generated at bootstrap]
-    #[arg(long, value_name = "FILE")]
-    secrets: Option<PathBuf>,
     /// Allow administrators to inject network faults; never use this in production
     #[arg(long)]
     faults: bool,
@@ -253,7 +249,6 @@ impl NodeArgs {
             ca: self.ca,
             cert: self.cert,
             key: self.key,
-            secrets: self.secrets,
             log: LogSettings { format: self.log_format, level: self.log_level },
             http: HttpSettings {
                 listen: self.http,

@@ -19,7 +19,7 @@ use crate::rng::Rng;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSecret {
     /// 1 in a new secret, but 2 in some stored ones. Every token repeats the id, so changing it would invalidate
-    /// them. The id does not select a secret: while secrets are being rotated, a node tries each of them in turn.
+    /// them.
     pub key_id: u8,
     key: [u8; 32],
 }
@@ -31,12 +31,6 @@ impl ClusterSecret {
         ClusterSecret { key_id: 1, key }
     }
 
-    /// A short hash that identifies the secret without revealing it.
-    #[must_use]
-    pub fn fingerprint(&self) -> String {
-        tag(b"fingerprint", self)[..4].iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     /// Generates a random secret.
     #[must_use]
     pub fn draw(rng: &mut Rng) -> ClusterSecret {
@@ -46,51 +40,24 @@ impl ClusterSecret {
         }
         ClusterSecret::new(key)
     }
+
+    /// See [`ContextToken::seal`].
+    #[must_use]
+    pub fn sign(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
+        ContextToken::seal(context, key, self)
+    }
+
+    /// Like [`sign`](ClusterSecret::sign), for a context with which nodes refuse to write.
+    #[must_use]
+    pub fn sign_read_only(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
+        ContextToken::seal_as(READ_ONLY, context, key, self)
+    }
 }
 
 impl fmt::Debug for ClusterSecret {
     /// Never shows the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ClusterSecret(key {})", self.key_id)
-    }
-}
-
-/// A node's secrets. The first one signs contexts, and all of them are accepted when verifying.
-#[derive(Clone, Copy, Debug)]
-pub struct Keyring<'a> {
-    /// The secret generated at bootstrap.
-    pub bootstrap: &'a ClusterSecret,
-    /// The secrets configured by the operator, where `None` means the bootstrap secret. If the list is empty,
-    /// only the bootstrap secret is used.
-    pub configured: &'a [Option<ClusterSecret>],
-}
-
-impl Keyring<'_> {
-    fn secrets(&self) -> impl Iterator<Item = &ClusterSecret> {
-        let configured = self.configured.iter().map(|secret| secret.as_ref().unwrap_or(self.bootstrap));
-        configured.chain(self.configured.is_empty().then_some(self.bootstrap))
-    }
-
-    /// See [`ContextToken::seal`].
-    #[must_use]
-    pub fn sign(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
-        ContextToken::seal(context, key, self.signing_secret())
-    }
-
-    /// Like [`sign`](Keyring::sign), for a context with which nodes refuse to write.
-    #[must_use]
-    pub fn sign_read_only(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
-        ContextToken::seal_as(READ_ONLY, context, key, self.signing_secret())
-    }
-
-    fn signing_secret(&self) -> &ClusterSecret {
-        self.secrets().next().unwrap_or(self.bootstrap)
-    }
-
-    /// See [`ContextToken::open`].
-    pub fn open(&self, token: &ContextToken, key: &[u8]) -> Result<VersionVector, ContextError> {
-        let mut opened = self.secrets().map(|secret| token.open(key, secret));
-        opened.find(|opened| *opened != Err(ContextError::Corrupt)).unwrap_or(Err(ContextError::Corrupt))
     }
 }
 
@@ -109,10 +76,9 @@ pub enum ContextError {
     /// The context was issued for a different key.
     #[error("the context belongs to another key; use the context that reading this key returned")]
     AnotherKey,
-    /// The context was not issued by this cluster, has been modified, or was signed with a retired secret.
+    /// The context was not issued by this cluster, or has been modified.
     #[error(
-        "the context is corrupt, forged or from another cluster, or its signing secret was replaced; read \
-         the key again to get a new context"
+        "the context is corrupt, forged or from another cluster; read the key again to get a new context"
     )]
     #[serde(rename = "Damaged")]
     Corrupt,
@@ -231,12 +197,11 @@ mod tests {
     #[test]
     fn read_only_context_cannot_be_made_writable() {
         let secret = ClusterSecret::draw(&mut Rng::from_number(1));
-        let keyring = Keyring { bootstrap: &secret, configured: &[] };
-        let token = keyring.sign_read_only(&context(), b"k");
-        assert!(token.is_read_only() && !keyring.sign(&context(), b"k").is_read_only());
-        assert_eq!((keyring.open(&token, b"k"), token.peek()), (Ok(context()), Some(context())));
+        let token = secret.sign_read_only(&context(), b"k");
+        assert!(token.is_read_only() && !secret.sign(&context(), b"k").is_read_only());
+        assert_eq!((token.open(b"k", &secret), token.peek()), (Ok(context()), Some(context())));
         let forged = ContextToken([&[WRITABLE], &token.0[1..]].concat().into());
-        assert_eq!(keyring.open(&forged, b"k"), Err(ContextError::Corrupt));
+        assert_eq!(forged.open(b"k", &secret), Err(ContextError::Corrupt));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSettings {
-    /// The effective values of the settings that normally match across nodes, by name. Secrets are replaced
+    /// The effective values of the settings that normally match across nodes, by name. Tokens are replaced
     /// by fingerprints.
     pub values: BTreeMap<String, String>,
     /// Settings that changed in the configuration file but need a restart to take effect.

@@ -167,7 +167,7 @@ impl Node {
         self.antientropy.budget_mut().charge_gc(now.monotonic, 1, key.len() as u64);
         let Some((coordinator, mut env)) = self.replication_if_running(now, out) else { return };
         env.node.out.push(Output::Notice(Notice::DeletesExpired(key.clone(), operation)));
-        let mutation = Mutation::Delete { context: Some(env.keyring.sign(context, &key)) };
+        let mutation = Mutation::Delete { context: Some(env.secret.sign(context, &key)) };
         // The other replicas get the tombstone too, but the delete must not depend on them.
         let write = Write {
             key,

@@ -46,8 +46,8 @@ pub(super) fn shown(
 /// The context that goes with a record's values.
 fn context_to_show(record: &Record, key: &[u8], env: &ReplicationEnv<'_>) -> ContextToken {
     match record.is_counter() {
-        true => env.keyring.sign_read_only(record.context(), key),
-        false => env.keyring.sign(record.context(), key),
+        true => env.secret.sign_read_only(record.context(), key),
+        false => env.secret.sign(record.context(), key),
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn context_of(
     env: &ReplicationEnv<'_>,
 ) -> ReadAnswer {
     let record = record.cloned().unwrap_or_default();
-    let context = (!record.is_register()).then(|| env.keyring.sign(record.context(), key));
+    let context = (!record.is_register()).then(|| env.secret.sign(record.context(), key));
     ReadAnswer { available: true, context, replies, ..ReadAnswer::default() }
 }
 
@@ -108,7 +108,7 @@ pub(super) fn state_of_key(
     let is_only_value = others == Some(0) && !stored.is_counter() && !write.mutation.is_increment();
     planted!(ContextOfSiblings => let is_only_value = true);
     if is_only_value {
-        (siblings, Some(env.keyring.sign(record.context(), &write.key)))
+        (siblings, Some(env.secret.sign(record.context(), &write.key)))
     } else {
         (siblings, write.mutation.context().cloned())
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Keyring, Record, Refusal};
+use starling_core::causality::{ClusterSecret, Record, Refusal};
 use starling_core::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
 use starling_core::id::{Actor, GcEpoch, Incarnation, NodeId, RequestId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
@@ -62,8 +62,8 @@ pub struct ReplicationEnv<'a> {
     pub config: &'a ReplicationConfig,
     /// Maximum sizes of keys, values and records.
     pub limits: &'a Limits,
-    /// The secrets that sign and verify context tokens.
-    pub keyring: Keyring<'a>,
+    /// The secret that signs and verifies context tokens.
+    pub secret: &'a ClusterSecret,
     /// The state that all writes share.
     pub writes: &'a mut WriteState,
     /// The state that all reads share.

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{ClusterSecret, Keyring, Record, Refusal};
+use starling_core::causality::{ClusterSecret, Record, Refusal};
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, ReplicationConfig};
 use starling_core::id::{Actor, ClusterId, Lsn, NodeId, RequestId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
@@ -284,7 +284,7 @@ impl Harness {
             config: &self.config,
             limits: &self.limits,
             directory: Default::default(),
-            keyring: Keyring { bootstrap: &self.secret, configured: &[] },
+            secret: &self.secret,
             writes: &mut self.writes,
             reads: &mut self.reads,
             hint_holders: &mut self.hint_holders,

@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use starling_core::causality::ClusterSecret;
-
-use super::secrets::BOOTSTRAP;
 use super::table_macros::TakesEffect;
 use super::tables::{
     AntiEntropySettings, DiskSettings, HintSettings, LimitSettings, MembershipSettings, ReplicationSettings,
@@ -20,18 +17,12 @@ impl ServerConfig {
     /// The settings that a running node applies without a restart.
     #[must_use]
     pub fn live_settings(&self) -> BTreeMap<String, String> {
-        let (secrets, log) = (&self.node.secrets, &self.log);
-        let secrets = if secrets.is_empty() { &[None] } else { &secrets[..] };
-        let secrets = secrets
-            .iter()
-            .map(|secret| secret.as_ref().map_or(BOOTSTRAP.to_owned(), ClusterSecret::fingerprint));
         let mut settings = by_name(&[
-            ("secrets", &Vec::from_iter(secrets).join(" ")),
             ("http.public_metrics", &self.http.public_metrics),
             ("http.origins", &format!("{:?}", self.http.origins)),
             ("http.connections_max", &self.http.connections_max),
             ("revoked", &format!("{:?}", self.revoked)),
-            ("log.level", &log.level),
+            ("log.level", &self.log.level),
         ]);
         settings.extend(self.tuning(TakesEffect::Live));
         settings

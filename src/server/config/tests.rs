@@ -213,7 +213,7 @@ fn advertised_address_of_either_family_may_have_brackets() {
 
 #[test]
 fn empty_paths_are_refused_by_name() {
-    for name in ["data", "ca", "cert", "key", "secrets", "http.tokens"] {
+    for name in ["data", "ca", "cert", "key", "http.tokens"] {
         let data = if name == "data" { "" } else { "data = 'd'" };
         let settings: Settings = toml::from_str(&format!("{data}\n{name} = ''")).unwrap();
         assert!(

@@ -1,4 +1,4 @@
-//! Reloading settings, certificates and secrets on running nodes.
+//! Reloading settings and certificates on running nodes.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ fn reload_applies_valid_files_and_ignores_invalid_files() {
 /// Follows the rotation procedure in `docs/operations/certificates.md`.
 #[test]
 #[ignore = "runs in .ci/full"]
-fn ca_and_secret_rotation_causes_no_failed_writes() {
+fn ca_rotation_causes_no_failed_writes() {
     let cluster = Cluster::start(3, "");
     let (client, forgotten) = (cluster.client(), cluster.client());
     let old_context = wait(forgotten.put_blind("old", "v")).unwrap().context;
@@ -73,19 +73,17 @@ fn ca_and_secret_rotation_causes_no_failed_writes() {
         wait(native.increment("n", 1).deadline(PATIENCE)).unwrap();
     });
     cluster.local("cert authority --dir @new");
-    let secret = cluster.local("cert secret");
     type Change<'a> = &'a dyn Fn(&str);
-    let rounds: [(Change<'_>, &str, String); 3] = [
-        (&|name| cluster.trust(&["old", "new"], name), "ca is", format!("founding\n{secret}")),
-        (&|name| cluster.issue("new", name), "cert.issuer is", format!("{secret}founding")),
-        (&|name| cluster.trust(&["new"], name), "ca is", secret.clone()),
+    let rounds: [(Change<'_>, &str); 3] = [
+        (&|name| cluster.trust(&["old", "new"], name), "ca is"),
+        (&|name| cluster.issue("new", name), "cert.issuer is"),
+        (&|name| cluster.trust(&["new"], name), "ca is"),
     ];
-    for (change, differing, secrets) in rounds {
+    for (change, differing) in rounds {
         for name in ["n1", "n2", "n3", "ops"] {
             change(name);
-            cluster.write(&format!("{name}.secrets"), &secrets);
             match name {
-                "n1" | "n2" => status_says(&cluster, &[differing, "secrets is"]),
+                "n1" | "n2" => status_says(&cluster, &[differing]),
                 _ => status_says(&cluster, &[]),
             }
             client.use_credentials(&cluster.credentials()).unwrap();
@@ -96,11 +94,8 @@ fn ca_and_secret_rotation_causes_no_failed_writes() {
     for key in ["k", "n"] {
         assert_eq!(wait(client.get(key)).unwrap().values(), [last.as_str()]);
     }
-    assert!(
-        wait(client.put_with(&old_context, "w")).unwrap_err().to_string().contains("secret was replaced")
-    );
+    wait(client.put_with(&old_context, "w")).unwrap();
     assert!(wait(forgotten.get("old").deadline(Duration::from_secs(1))).is_err());
-    assert!(cluster.nodes.iter().all(|node| !node.log().contains(secret.trim())));
 }
 
 #[test]

@@ -240,26 +240,3 @@ fn member_is_renewed_rebuilt_and_recovered_under_its_name() {
     assert!(second.place.path("data/lost-1/log").exists());
     assert_eq!(second.read("peer.pem"), certificate);
 }
-
-/// Follows "Shut a peer out" in `docs/operations/peers.md`.
-#[test]
-fn new_ca_and_secret_shut_a_peer_out() {
-    let ((first, n1), second, third) = (Machine::first(), Machine::new(), Machine::new());
-    let ((n2, _), (n3, _)) = (second.join(&first, "n2"), third.join(&first, "n3"));
-    first.wait_for_three();
-    first.place.run(&["set", "fruit", "apple"]).ok();
-    drop(n3);
-    eventually("n3 is removed", || first.place.run(&["members", "remove", &third.address]).code == Some(0));
-
-    let secrets = first.place.write("secrets", first.place.run(&["cert", "secret"]).ok().out.as_bytes());
-    drop((n1, n2));
-    fs::rename(first.place.path("config/authority"), first.place.path("old-authority")).unwrap();
-    let n1 = first.start(&["--secrets", &secrets]);
-    wait_for_log(&n1, "started");
-    let invite = first.invite(&["--name", "n2"]);
-    let _n2 = second.start(&["--invite", &invite.text(), "--secrets", &secrets]);
-    invite.finish().ok();
-    eventually("the remaining peers serve", || second.place.run(&["get", "fruit"]).out == "apple\n");
-    assert_says(&second.read("peer.toml"), "secrets = ");
-    third.place.run(&["get", "fruit"]).failed(1, "untrusted CA");
-}

@@ -155,7 +155,7 @@ impl<'a> Rehearsal<'a> {
         let etc = self.directory.host(host).join("etc");
         let file = etc.join(format!("{name}.toml"));
         let shared = etc.join(settings::FILE);
-        let Settings { ca, cert, key, secrets, http, redis, .. } = Settings::load(&file)
+        let Settings { ca, cert, key, http, redis, .. } = Settings::load(&file)
             .and_then(|own| Ok(own.or(Settings::load(&shared)?)))
             .map_err(Failure::failed)?;
         let mut command = starling_lab::program::command().map_err(Failure::failed)?;
@@ -175,13 +175,7 @@ impl<'a> Rehearsal<'a> {
         }
         command.env(SHARED_SETTINGS_VARIABLE, shared);
         command.arg("--config").arg(file).arg("--data").arg(self.folder.join(name));
-        for (flag, path) in [
-            ("--ca", ca),
-            ("--cert", cert),
-            ("--key", key),
-            ("--secrets", secrets),
-            ("--tokens", http.tokens),
-        ] {
+        for (flag, path) in [("--ca", ca), ("--cert", cert), ("--key", key), ("--tokens", http.tokens)] {
             if let Some(path) = path {
                 command
                     .arg(flag)

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use starling_http::tokens::Tokens;
-use starling_server::config::{Settings, load_toml, secrets};
+use starling_server::config::{Settings, load_toml};
 use starling_transport::address::complete;
 use toml::{Table, Value};
 
@@ -90,8 +90,7 @@ fn check_node(
         }
         file.exists().then_some(file)
     };
-    in_bundle(config.http.tokens).as_deref().map(Tokens::load).transpose()?;
-    in_bundle(config.secrets).as_deref().map(secrets::load).transpose().map(drop)
+    in_bundle(config.http.tokens).as_deref().map(Tokens::load).transpose().map(drop)
 }
 
 pub(super) fn copy_to_bundles(directory: &Directory, layout: &Layout) -> CommandResult {

@@ -1,4 +1,4 @@
-//! Reloads a running node's configuration, certificates, secrets and tokens when their files change. Each
+//! Reloads a running node's configuration, certificates and tokens when their files change. Each
 //! valid file takes effect independently, and an invalid one is ignored.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often rejected files are retried: a certificate may become valid, or a host name may start to resolve.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Applies changes in the configuration, certificate, secret and token files to the running node.
+/// Applies changes in the configuration, certificate and token files to the running node.
 #[derive(Clone)]
 pub(super) struct Reloader(Arc<Mutex<State>>);
 
@@ -112,15 +112,10 @@ impl State {
     }
 
     fn file_hashes(&self) -> Vec<Option<u64>> {
-        let files = [
-            &self.sources.file,
-            &self.sources.shared_file,
-            &self.current.config.secrets,
-            &self.current.config.http.tokens,
-        ]
-        .into_iter()
-        .flatten()
-        .chain(self.credential_files());
+        let files = [&self.sources.file, &self.sources.shared_file, &self.current.config.http.tokens]
+            .into_iter()
+            .flatten()
+            .chain(self.credential_files());
         files
             .filter(|file| !is_read_once(file))
             .map(|file| Some(xxh3_64(&std::fs::read(file).ok()?)))
@@ -131,9 +126,6 @@ impl State {
         let (old, lifetime) = (self.describe(), self.current.credentials.lifetime());
         let mut results = vec![self.reload_config(), self.reload_credentials()];
         self.current.credentials.revoke(self.current.config.revoked.clone());
-        if !self.current.config.secrets.as_deref().is_some_and(is_read_once) {
-            results.push(self.current.config.read_secrets());
-        }
         if !self.current.config.http.tokens.as_deref().is_some_and(is_read_once) {
             results.push(self.reload_tokens());
         }
@@ -172,7 +164,6 @@ impl State {
             );
         }
         self.log_filter.reload(log_filter(&config.log.level)?).map_err(|error| error.to_string())?;
-        config.node.secrets = std::mem::take(&mut self.current.config.node.secrets);
         (self.current.settings, self.current.config) = (settings, config);
         Ok(())
     }

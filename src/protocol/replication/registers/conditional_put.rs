@@ -356,7 +356,7 @@ impl ConditionalPut {
                 // the value without having read it.
                 let is_newest = matches!(record.siblings(), [only] if only.dot == dot);
                 planted!(ContextOfLaterStates => let is_newest = true);
-                let context = is_newest.then(|| env.keyring.sign(record.context(), &self.write.key));
+                let context = is_newest.then(|| env.secret.sign(record.context(), &self.write.key));
                 let written = Written {
                     outcome: Outcome::Committed,
                     context: context.or_else(|| self.write.mutation.context().cloned()),
@@ -580,7 +580,7 @@ fn guard_of(write: &Write, origin: Origin, env: &ReplicationEnv<'_>) -> Option<G
     }
     match &write.mutation {
         Mutation::Put { context, .. } | Mutation::Delete { context } => match context {
-            Some(token) => env.keyring.open(token, &write.key).ok().map(Guard::Unchanged),
+            Some(token) => token.open(&write.key, env.secret).ok().map(Guard::Unchanged),
             None => Some(Guard::Condition(Condition::Absent)),
         },
         Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => write.mutation.guard(),

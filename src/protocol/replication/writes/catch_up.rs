@@ -51,7 +51,7 @@ impl CatchUp {
         env: &mut ReplicationEnv<'_>,
     ) -> Result<Box<CatchUp>, Box<CaughtUp>> {
         let (key, token) = (&attempt.write.key, attempt.write.mutation.context());
-        let context = token.and_then(|token| env.keyring.open(token, key).ok()).unwrap_or_default();
+        let context = token.and_then(|token| token.open(key, env.secret).ok()).unwrap_or_default();
         match QuorumRead::start(attempt.request, key, level, env) {
             Ok(read) => Ok(Box::new(CatchUp { read, context })),
             Err(cause) => Err(Box::new(skipped(context, cause))),

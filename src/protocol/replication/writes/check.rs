@@ -14,7 +14,7 @@ pub(crate) fn check(attempt: &Attempt, env: &ReplicationEnv<'_>) -> Result<Versi
     let write = &attempt.write;
     check_size(write, env).map_err(not_applied)?;
     let context = match write.mutation.context() {
-        Some(token) => env.keyring.open(token, &write.key).map_err(|error| {
+        Some(token) => token.open(&write.key, env.secret).map_err(|error| {
             let code = match error {
                 ContextError::AnotherKey => Code::ContextOfAnotherKey,
                 ContextError::Corrupt => Code::ContextDamaged,
