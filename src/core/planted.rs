@@ -101,6 +101,7 @@ bugs! {
     LastReplicaNotRebuilt,
     CopiesUntilFull,
     JoinsWithoutSpace,
+    JoinsWithoutLinks,
     CorruptReplicaVotes,
     CopiedFromOneReplica,
     DigestConfirmedBeforeDurable,

@@ -382,7 +382,7 @@ fn new_node_stores_all_versions_but_applies_only_the_latest() {
     cluster.network.push((
         NodeId(5),
         NodeId(1),
-        RingMessage::Join { version: RingVersion::FIRST, disk: DiskSpace::UNKNOWN },
+        RingMessage::Join { version: RingVersion::FIRST, disk: DiskSpace::UNKNOWN, unreached: Vec::new() },
     ));
     cluster.settle(|_, _, _| true);
     assert_eq!(cluster.hosts[&NodeId(5)].disk.len(), 3);

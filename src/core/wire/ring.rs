@@ -69,6 +69,8 @@ pub enum RingMessage {
         /// A new replica that the sender cannot reach, and without which the joint stage blocks one of the
         /// sender's slots.
         blocked_by: Option<NodeId>,
+        /// As in `Join`, while the sender is joining.
+        unreached: Vec<NodeId>,
         /// The sender's log position.
         progress: LogProgress,
     },
@@ -79,6 +81,8 @@ pub enum RingMessage {
         version: RingVersion,
         /// The sender's disk.
         disk: DiskSpace,
+        /// The members that the sender cannot reach.
+        unreached: Vec<NodeId>,
     },
     /// Reply to `Join`.
     Wait {
@@ -165,6 +169,8 @@ pub enum RingWait {
     },
     /// This node has left the ring and is handing over its records.
     HandingOver(NodeId),
+    /// A new node reaches too few of the running members to copy its slots.
+    NoLink { newcomer: NodeId, members: Vec<NodeId> },
 }
 
 impl RingWait {
@@ -192,6 +198,10 @@ impl RingWait {
             RingWait::Copying(node) => format!("{} is copying records for its new slots", name(*node)),
             RingWait::MissingReplica { node, slots } => {
                 format!("{} cannot be reached, and {slots} slots must be copied from it", name(*node))
+            }
+            RingWait::NoLink { newcomer, members } => {
+                let members = Vec::from_iter(members.iter().map(|member| name(*member))).join(", ");
+                format!("{} cannot reach {members}; allow UDP between them", name(*newcomer))
             }
             RingWait::HandingOver(node) => {
                 format!("{} has left, and is handing over its records", name(*node))

@@ -130,6 +130,7 @@ impl Node {
                 version,
                 is_done: self.handoff.store.has_none(),
                 blocked_by: None,
+                unreached: Vec::new(),
             });
         }
         self.finish_synchronisation(out);
@@ -190,9 +191,9 @@ impl Node {
     ) {
         match message {
             RingMessage::AskProgress { version: asked } => {
-                if let Some(ProgressReport { version, is_done, blocked_by }) = self.ring_progress(out) {
+                if let Some(ProgressReport { version, is_done, blocked_by, unreached }) = self.ring_progress(out) {
                     let progress = self.membership.runs().progress();
-                    let message = RingMessage::Progress { version, is_done, blocked_by, progress };
+                    let message = RingMessage::Progress { version, is_done, blocked_by, unreached, progress };
                     self.send(from, PeerMessage::Ring(message), out);
                 }
                 // Compare ring versions too, because either the sender or this node may have missed some.

@@ -102,6 +102,7 @@ struct Newcomer {
     first_request: Moment,
     last_request: Moment,
     disk: DiskSpace,
+    unreached: Vec<NodeId>,
 }
 
 impl ChangeLeader {
@@ -111,9 +112,9 @@ impl ChangeLeader {
     }
 
     /// Records a request to join.
-    pub fn on_join(&mut self, now: Moment, from: NodeId, disk: DiskSpace) {
+    pub fn on_join(&mut self, now: Moment, from: NodeId, disk: DiskSpace, unreached: Vec<NodeId>) {
         let first_request = self.newcomers.get(&from).map_or(now, |known| known.first_request);
-        self.newcomers.insert(from, Newcomer { first_request, last_request: now, disk });
+        self.newcomers.insert(from, Newcomer { first_request, last_request: now, disk, unreached });
     }
 
     /// The free disk space that a newcomer needs, if it was refused for lack of it.
@@ -256,9 +257,17 @@ impl ChangeLeader {
         let may_join = |node: &NodeId| {
             !env.ring.is_on_hold(*node) && (env.is_reachable)(*node) && (env.newcomer)(*node).is_some()
         };
-        let candidates = self.newcomers.iter().filter(|(node, _)| may_join(node));
-        let candidates = candidates.map(|(node, newcomer)| (*node, newcomer.disk)).collect();
-        let newcomers = self.capacity.admit(candidates, env);
+        let (mut candidates, mut missing_link) = (Vec::new(), None);
+        for (node, newcomer) in self.newcomers.iter().filter(|(node, _)| may_join(node)) {
+            match missing_links(*node, &newcomer.unreached, env) {
+                None => candidates.push((*node, newcomer.disk)),
+                wait => missing_link = wait,
+            }
+        }
+        let newcomers = self.capacity.admit(candidates.into_iter().collect(), env);
+        if let Some(wait) = missing_link.filter(|_| self.edits.is_empty() && newcomers.is_empty()) {
+            return Err(wait);
+        }
         // With two members, every write needs both to be up, which is less available than a single member.
         if self.edits.is_empty() && (env.ring.members().as_slice().len(), newcomers.len()) == (1, 1) {
             return Err(RingWait::SecondNewcomer);
@@ -303,11 +312,15 @@ impl ChangeLeader {
         let next: Vec<NodeId> = env.ring.next_members()?.ids().collect();
         let is_copying = next.iter().any(|node| self.progress(*node, env) == Some(false));
         let blocked_by = if is_copying { None } else { self.blocked_by(env) };
-        self.waits_for = self.first_not_done(env).or(blocked_by.map(RingWait::Unreachable));
+        let mut copying = env.ring.joining().filter(|node| self.progress(*node, env) == Some(false));
+        let missing_link =
+            copying.find_map(|node| missing_links(node, &self.answers[&node].1.unreached, env));
+        let is_stuck = blocked_by.is_some() || missing_link.is_some();
+        self.waits_for = missing_link.or(self.first_not_done(env)).or(blocked_by.map(RingWait::Unreachable));
         let has_answered = |node| self.progress(node, env).is_some();
         let is_needed = |node| !env.ring.members().contains(node) || (env.is_reachable)(node);
         let has_all = next.iter().all(|node| has_answered(*node) || !is_needed(*node));
-        if !has_all || !has_majorities(env, has_answered) || blocked_by.is_some() {
+        if !has_all || !has_majorities(env, has_answered) || is_stuck {
             let since = *self.silent_since.get_or_insert(env.now);
             return if env.now.since(since) < SILENT_MAX { None } else { self.cancel(env) };
         }
@@ -346,6 +359,16 @@ impl ChangeLeader {
         self.rest_until = env.now + self.rest;
         env.ring.cancel()
     }
+}
+
+/// The reason to keep a new node out of the ring, if it misses so many running members that it may be unable to copy
+/// a slot. Its change would never end, and would hold up all others (`half_reachable_newcomer`).
+fn missing_links(newcomer: NodeId, unreached: &[NodeId], env: &LeaderEnv<'_>) -> Option<RingWait> {
+    planted!(JoinsWithoutLinks => return None);
+    let replicas = env.view.ring().replicas().get().min(env.ring.members().as_slice().len());
+    let is_running = |node: &NodeId| env.ring.members().contains(*node) && (env.is_reachable)(*node);
+    let members = Vec::from_iter(unreached.iter().copied().filter(is_running));
+    (members.len() > replicas / 2).then_some(RingWait::NoLink { newcomer, members })
 }
 
 /// Whether, in every affected slot, a majority of the new replicas satisfies `meets`.
@@ -387,6 +410,8 @@ mod tests {
         away: Vec<u64>,
         /// The nodes that node 2 cannot reach, although the leader can.
         cut_from_2: Vec<u64>,
+        /// Likewise for the new node.
+        cut_from_6: Vec<u64>,
     }
 
     impl Join {
@@ -399,6 +424,7 @@ mod tests {
                 now: Moment(0),
                 away: away.to_vec(),
                 cut_from_2: Vec::new(),
+                cut_from_6: Vec::new(),
             }
         }
 
@@ -409,7 +435,11 @@ mod tests {
             for _ in 0..seconds {
                 self.now = self.now + Duration::from_secs(1);
                 for id in (1..=6).filter(|id| !self.away.contains(id)) {
-                    let reaches = |node: NodeId| id != 2 || !self.cut_from_2.contains(&node.0);
+                    let reaches = |node: NodeId| match id {
+                        2 => !self.cut_from_2.contains(&node.0),
+                        6 => !self.cut_from_6.contains(&node.0),
+                        _ => true,
+                    };
                     let report = ProgressReport::new(NodeId(id), &view, has_copied(id), reaches);
                     self.leader.on_progress(self.now, NodeId(id), report);
                 }
@@ -438,6 +468,16 @@ mod tests {
         assert_eq!(join.run(3_600, |id| id != 6), None);
         assert_eq!(join.leader.waits_for(), Some(&RingWait::Copying(NodeId(6))));
         assert!(matches!(join.run(1, |_| true), Some(RingStage::Joint { .. })));
+    }
+
+    #[test]
+    fn change_is_rolled_back_if_the_new_node_cannot_copy_for_lack_of_links() {
+        assert_eq!(Join { cut_from_6: vec![2], ..Join::new(&[]) }.run(60, |id| id != 6), None);
+        let mut join = Join { cut_from_6: vec![2, 3], ..Join::new(&[]) };
+        assert_eq!(join.run(20, |id| id != 6), None);
+        let members = vec![NodeId(2), NodeId(3)];
+        assert_eq!(join.leader.waits_for(), Some(&RingWait::NoLink { newcomer: NodeId(6), members }));
+        assert_eq!(join.run(1, |id| id != 6), Some(RingStage::Stable));
     }
 
     #[test]

@@ -214,13 +214,10 @@ impl RingManager {
             RingMessage::NeedsSpace { free_bytes } => {
                 return self.joiner.on_needs_space(*free_bytes, env, out);
             }
-            RingMessage::Join { disk, .. } => self.on_join(env.now, from, *disk, out),
-            &RingMessage::Progress { version, is_done, blocked_by, .. } => {
-                return self.leader.on_progress(
-                    env.now,
-                    from,
-                    ProgressReport { version, is_done, blocked_by },
-                );
+            RingMessage::Join { disk, unreached, .. } => self.on_join(env.now, from, *disk, unreached, out),
+            &RingMessage::Progress { version, is_done, blocked_by, ref unreached, .. } => {
+                let report = ProgressReport { version, is_done, blocked_by, unreached: unreached.clone() };
+                return self.leader.on_progress(env.now, from, report);
             }
             _ => {}
         }
@@ -230,8 +227,8 @@ impl RingManager {
     }
 
     /// Records a node's request to join, and tells it what the change is waiting for.
-    fn on_join(&mut self, now: Moment, from: NodeId, disk: DiskSpace, out: &mut Vec<Effect>) {
-        self.leader.on_join(now, from, disk);
+    fn on_join(&mut self, now: Moment, from: NodeId, disk: DiskSpace, unreached: &[NodeId], out: &mut Vec<Effect>) {
+        self.leader.on_join(now, from, disk, unreached.to_vec());
         let Some(ring) = self.current().filter(|ring| !ring.concerns(from)) else { return };
         if let Some(free_bytes) = self.leader.space_needed_by(from) {
             return out.push(Effect::Send { to: from, message: RingMessage::NeedsSpace { free_bytes } });

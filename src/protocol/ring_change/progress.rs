@@ -5,7 +5,7 @@ use starling_core::ring::version::RingVersion;
 use starling_core::ring::view::RingView;
 
 /// How far one node has got with a ring version.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ProgressReport {
     pub version: RingVersion,
     /// Whether the node has finished its work for that version.
@@ -13,6 +13,8 @@ pub struct ProgressReport {
     /// An unreachable node that [blocks](blocking_replica) one of this node's slots. In a partial partition,
     /// the leader may be able to reach that node, and would not notice the problem by itself.
     pub blocked_by: Option<NodeId>,
+    /// The members that the node cannot reach, if it is joining.
+    pub unreached: Vec<NodeId>,
 }
 
 impl ProgressReport {
@@ -24,7 +26,10 @@ impl ProgressReport {
         is_reachable: impl Fn(NodeId) -> bool,
     ) -> ProgressReport {
         let blocked_by = blocking_replica(view, Some(own), |node| node == own || is_reachable(node));
-        ProgressReport { version: view.version(), is_done, blocked_by }
+        let members = || view.ring().members().iter().map(|member| member.node);
+        let is_joining = view.is_changing() && members().all(|node| node != own);
+        let unreached = Vec::from_iter(members().filter(|node| is_joining && !is_reachable(*node)));
+        ProgressReport { version: view.version(), is_done, blocked_by, unreached }
     }
 }
 
