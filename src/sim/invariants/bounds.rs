@@ -90,8 +90,11 @@ impl Caps {
     /// Checks the size of a record that a replica holds.
     #[must_use]
     pub fn check_record(&self, record: &Record) -> Option<String> {
+        // Each restore of a map adds a deletion to it, and is exempt from the limit. An edit drops those deletions.
+        let is_map = record.siblings().iter().any(|sibling| record.field_of(sibling).is_some());
+        let restores = record.siblings().iter().filter(|sibling| is_map && sibling.value.is_none()).count();
         let amounts = [
-            ("siblings", record.alternatives(), self.siblings),
+            ("siblings", record.alternatives() - restores, self.siblings),
             ("context entries", record.context().len(), self.context_entries),
         ];
         let is_beyond = |(_, amount, cap): &(&str, usize, usize)| *amount > *cap * self.replicas;
