@@ -1,6 +1,6 @@
 //! The ordinary clients: they read, put and delete plain values, and remember the contexts that they get.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -212,8 +212,9 @@ impl Ordinary {
     /// Runs `update` or `update_merging`. Each round is a write in the history. Only the last has a known outcome.
     async fn update(&mut self, key: &Bytes) -> bool {
         let (client, merges) = (self.sim.client.clone(), self.sim.rng.chance(300));
-        let this = RefCell::new(&mut *self);
+        let (this, rounds) = (RefCell::new(&mut *self), Cell::new(0));
         let round = |values: &[Bytes]| {
+            rounds.update(|rounds| rounds + 1);
             let mut this = this.borrow_mut();
             let (id, shown) =
                 (this.next_write(), values.iter().filter_map(|value| WriteId::of_value(value)).collect());
@@ -241,7 +242,10 @@ impl Ordinary {
             client.update(key, round).await
         };
         self.end(match &result {
-            Ok(Updated::Written(receipt)) => Ending::Committed(receipt.dot),
+            // A receipt with siblings may be an earlier round's, if the last was refused and another client then merged.
+            Ok(Updated::Written(receipt)) if receipt.siblings <= 1 || rounds.get() == 1 => {
+                Ending::Committed(receipt.dot)
+            }
             Err(UpdateError::Write(WriteError::NotApplied { .. })) => Ending::NotApplied,
             _ => Ending::Unknown,
         });
