@@ -13,8 +13,8 @@
 //!
 //! The client works on any async runtime. This example uses async-std's `block_on`:
 //!
-#![cfg_attr(feature = "client", doc = "```no_run")]
-#![cfg_attr(not(feature = "client"), doc = "```ignore")]
+#![cfg_attr(feature = "_client", doc = "```no_run")]
+#![cfg_attr(not(feature = "_client"), doc = "```ignore")]
 //! use starling::client::{Client, ConnectOptions, Credentials};
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -43,12 +43,12 @@
 //! This package only re-exports the member crates of its workspace, which are in `src/`.
 //! `docs/contributing/architecture.md` describes them. Start reading at `starling_protocol::node::Node`.
 
-#[cfg(feature = "client")]
+#[cfg(feature = "_client")]
 #[doc(inline)]
 pub use starling_client as client;
 #[doc(hidden)]
 pub use starling_core::units;
-#[cfg(feature = "node")]
+#[cfg(feature = "_node")]
 #[doc(inline)]
 pub use starling_node::embedded as node;
 #[cfg(feature = "transport")]

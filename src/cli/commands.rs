@@ -1,5 +1,6 @@
 //! One module per command. `scenario` serves both `sim --scenario` and `lab --scenario`.
 
+pub(crate) mod access;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cert;
@@ -17,6 +18,7 @@ pub(crate) mod invite;
 pub(crate) mod lab;
 pub(crate) mod lease;
 pub(crate) mod list;
+pub(crate) mod login;
 pub(crate) mod man_pages;
 pub(crate) mod map;
 pub(crate) mod members;
@@ -25,6 +27,7 @@ pub(crate) mod put;
 pub(crate) mod restore;
 pub(crate) mod ring;
 mod scenario;
+pub(crate) mod service;
 pub(crate) mod set;
 pub(crate) mod shell;
 pub(crate) mod sim;

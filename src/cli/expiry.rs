@@ -42,8 +42,8 @@ fn warning(lifetime: &Lifetime, days: i64, is_development: bool) -> String {
     };
     let remedy = match (lifetime.ends_with_authority(), is_development) {
         (false, false) => {
-            "run `starling init DIR --renew`, or replace the files with new ones from `starling cert`. An invited \
-             peer needs another invitation, from `starling invite --name NAME`"
+            "run `starling init DIR --renew`, or replace the files with new ones from `starling cert`. Peers renew \
+             their own after `starling access enable`"
         }
         (false, true) => "restart the node, which issues a new certificate",
         (true, false) => {

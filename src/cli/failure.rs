@@ -13,7 +13,7 @@ const WITHHELD: &str = "the error message is hidden because it contains a privat
 
 /// Printed instead of a message that contains an invitation's secret.
 const MISPLACED_INVITATION: &str =
-    "an invitation belongs after --invite: starling node --data DIR --invite TEXT";
+    "an invitation belongs after --invite or login: `starling node --invite TEXT`, or `starling login TEXT`";
 
 /// Why a command failed.
 #[derive(Debug, PartialEq, Eq)]

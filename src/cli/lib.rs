@@ -44,9 +44,9 @@ use starling_transport::invitation::holds_invitation;
 use starling_transport::pem::holds_private_key;
 
 use self::commands::{
-    backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, init,
-    invite, lab, lease, list, man_pages, map, members, node, put, restore, ring, set, shell, sim, soak,
-    status, token, top, watch,
+    access, backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import,
+    increment, init, invite, lab, lease, list, login, man_pages, map, members, node, put, restore, ring,
+    service, set, shell, sim, soak, status, token, top, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -79,6 +79,9 @@ enum Command {
     Init(init::InitArgs),
     Node(Box<node::NodeArgs>),
     Invite(invite::InviteArgs),
+    Login(login::LoginArgs),
+    Access(access::AccessCommand),
+    Service(service::ServiceArgs),
     Gateway(gateway::GatewayArgs),
     Set(set::SetArgs),
     Put(put::PutArgs),
@@ -167,7 +170,7 @@ impl Command {
                 | Command::Init(_)
                 | Command::ManPages(_)
                 | Command::Cert(_)
-                | Command::Token(_)
+                | Command::Service(_)
                 | Command::Completions(_)
                 | Command::LabSupervisor
                 | Command::LeaseWatchdog(_)
@@ -181,6 +184,9 @@ impl Command {
             Command::ManPages(args) => args.run(Cli::command()),
             Command::Node(args) => args.run(),
             Command::Invite(args) => args.run(),
+            Command::Login(args) => args.run(),
+            Command::Access(args) => args.run(),
+            Command::Service(args) => args.run(),
             Command::Gateway(args) => args.run(),
             Command::Set(args) => args.run(),
             Command::Put(args) => args.run(),

@@ -10,10 +10,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Keys",
         &["set", "get", "put", "delete", "list", "increment", "expire", "map", "watch", "lease", "shell"],
     ),
-    ("Run a cluster", &["node", "invite", "init", "members", "gateway"]),
+    ("Run a cluster", &["node", "invite", "service", "init", "members", "gateway"]),
     ("Inspect it", &["status", "top", "ring", "explain"]),
     ("Move data", &["import", "export", "backup", "restore"]),
-    ("Set up", &["cert", "token", "completions"]),
+    ("Set up", &["login", "access", "token", "cert", "completions"]),
 ];
 
 /// clap has no headings for subcommands, so the template lists them.

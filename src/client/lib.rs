@@ -82,7 +82,7 @@ pub use results::reading::{Conflict, Reading};
 pub use results::receipt::Receipt;
 #[cfg(feature = "system")]
 #[doc(inline)]
-pub use system::connect::ConnectOptions;
+pub use system::{by_name::OptionsError, connect::ConnectOptions};
 pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 
 // Keys, values and versions.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "this module does the crate's real I/O")]
 
+pub mod by_name;
 mod clock;
 pub mod connect;
 mod link;
@@ -17,6 +18,7 @@ use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::Moment;
 use starling_transport::certificate::Credentials;
+use starling_transport::runtime::within;
 use starling_transport::validity::Lifetime;
 use starling_transport::{BindError, Endpoint, EndpointOptions, Protocol};
 
@@ -84,15 +86,7 @@ impl Platform for System {
     }
 
     fn resolve(&self, names: Vec<String>) -> Boxed<Vec<SocketAddr>> {
-        // The system resolver blocks, which would stall the threads that serve connections.
-        let resolved = async_std::task::spawn_blocking(move || {
-            names.iter().filter_map(|name| name.to_socket_addrs().ok()).flatten().collect()
-        });
-        let timeout = self.sleep(RESOLVE_TIMEOUT);
-        Box::pin(future::or(resolved, async {
-            timeout.await;
-            Vec::new()
-        }))
+        Box::pin(look_up(names))
     }
 
     fn ring(&self, members: Vec<RingMember>, replicas: Replicas) -> Boxed<Arc<Ring>> {
@@ -103,6 +97,15 @@ impl Platform for System {
         let endpoint = self.endpoint.clone();
         Box::pin(async move { endpoint.close("the client is closing").await })
     }
+}
+
+/// The addresses of those `HOST:PORT`s that resolve.
+async fn look_up(names: Vec<String>) -> Vec<SocketAddr> {
+    // The system resolver blocks, which would stall the threads that serve connections.
+    let resolved = async_std::task::spawn_blocking(move || {
+        names.iter().filter_map(|name| name.to_socket_addrs().ok()).flatten().collect()
+    });
+    within(RESOLVE_TIMEOUT, resolved).await.unwrap_or_default()
 }
 
 /// Returns the ring for these members. All clients in the process share the most recently computed ring. This

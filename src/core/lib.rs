@@ -12,6 +12,7 @@
 #[macro_use]
 mod planted_macro;
 
+pub mod access;
 pub mod causality;
 pub mod codec;
 pub mod config;

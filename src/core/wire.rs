@@ -13,6 +13,7 @@
 //!
 //! Any other change needs new ALPN names, and so an upgrade of all nodes at once.
 
+pub mod access;
 pub mod activity;
 pub mod antientropy;
 pub mod boot;
@@ -31,6 +32,7 @@ pub mod gossip;
 pub mod history;
 pub mod insert;
 pub mod keys;
+pub mod link;
 pub mod local_record;
 pub mod peer;
 mod problem;

@@ -4,13 +4,15 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_lite::future;
 use hyper::StatusCode;
 use hyper::http::uri::Authority;
-use starling_transport::Role;
+use starling_core::access::ListHash;
 use starling_transport::certificate::PeerCertificate;
 use starling_transport::latch::Latch;
 use starling_transport::meter::Meter;
 use starling_transport::validity::Lifetime;
+use starling_transport::{Credentials, Role};
 
 use super::backend::Backend;
 use super::error::HttpError;
@@ -55,6 +57,8 @@ pub(super) struct Peer {
 struct Verified {
     /// The configuration whose CAs were used.
     config: Weak<GatewayConfig>,
+    /// The version of the access list that was used.
+    list: Option<ListHash>,
     /// `None` if the certificate was rejected.
     grant: Option<(Holder, Lifetime)>,
 }
@@ -85,27 +89,43 @@ impl Peer {
         }
     }
 
-    /// The client certificate's permissions. The certificate is verified again after a reload and on expiry.
+    /// The client certificate's permissions. The certificate is verified again after a reload, after a change of
+    /// the access list, and on expiry.
     fn grant(&self, config: &Arc<GatewayConfig>) -> Option<Holder> {
         let (certificate, credentials) = (self.certificate.as_ref()?, config.credentials.as_ref()?);
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         let has_expired = verified.grant.as_ref().is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
-        if has_expired || verified.config.as_ptr() != Arc::as_ptr(config) {
-            let grant =
-                credentials.identify(certificate).zip(certificate.scope()).map(|(identity, scope)| {
-                    (
-                        Grant::new(identity.role(), scope, None),
-                        Meter::named(format!("{} over HTTPS", identity.name())),
-                    )
-                });
+        let list = credentials.list().map(|list| list.hash);
+        if has_expired || verified.list != list || verified.config.as_ptr() != Arc::as_ptr(config) {
+            let grant = credentials.holder(certificate).map(|(identity, scope)| {
+                (
+                    Grant::new(identity.role(), scope, None),
+                    Meter::named(format!("{} over HTTPS", identity.name())),
+                )
+            });
             let grant = grant.zip(credentials.lifetime_of(certificate));
             if verified.grant.is_some() && grant.is_none() {
                 // A client can present a renewed certificate only on a new connection.
                 self.closing.set();
             }
-            *verified = Verified { config: Arc::downgrade(config), grant };
+            *verified = Verified { config: Arc::downgrade(config), list, grant };
         }
         verified.grant.as_ref().map(|(grant, _)| grant.clone())
+    }
+
+    /// Completes when the connection should close, also if it is idle when its key is revoked.
+    pub(super) async fn must_close(&self, gateway: &Gateway) {
+        let access = gateway.config().credentials.as_ref().and_then(Credentials::access).cloned();
+        let follow_list = async {
+            while let Some(changed) =
+                access.as_ref().filter(|_| self.certificate.is_some()).map(|access| access.list_changed())
+            {
+                self.grant(&gateway.config());
+                changed.await;
+            }
+            future::pending().await
+        };
+        future::or(self.closing.wait(), follow_list).await;
     }
 }
 
@@ -168,11 +188,15 @@ impl Caller {
             };
         }
         let config = &gateway.config();
+        let list = config.credentials.as_ref().and_then(Credentials::list);
         match (&self.token, &self.peer.certificate) {
-            (Some(_), _) if config.http.tokens.is_none() => Err(
+            (Some(_), _) if config.http.tokens.is_none() && list.is_none() => Err(
                 "this node has no tokens configured: start it with --tokens FILE (see `starling token add`)",
             ),
-            (Some(token), _) => config.tokens.holder_of(token).map(|(name, grant)| (grant.clone(), Meter::of_token(name))),
+            (Some(token), _) => config.tokens.holder_of(token, list.as_deref()).map(|(name, grant)| (grant, Meter::of_token(&name))),
+            (None, Some(_)) if list.is_some() => {
+                self.peer.grant(config).ok_or("the client's key is not in the access list, or is revoked: see `starling invite --client`")
+            }
             (None, Some(_)) => self
                 .peer
                 .grant(config)

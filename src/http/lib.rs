@@ -157,7 +157,7 @@ impl Gateway {
 
     /// Completes when a connection should finish its requests and close.
     async fn closing(&self, peer: &Peer) {
-        future::or(self.draining.wait(), peer.closing.wait()).await;
+        future::or(self.draining.wait(), peer.must_close(self)).await;
     }
 
     fn admit_bulk_request(&self) -> Result<limits::Permit, HttpError> {

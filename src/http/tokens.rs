@@ -12,8 +12,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
-use starling_transport::small_file;
-use starling_transport::{Role, Scope};
+use starling_core::access::{KeyId, Kind};
+use starling_transport::access::{Snapshot, from_rights};
+use starling_transport::{Role, Scope, small_file};
 
 /// Makes tokens recognisable, for example to secret scanners.
 pub(super) const PREFIX: &str = "starling_";
@@ -100,18 +101,20 @@ impl Tokens {
         Ok(Tokens(tokens))
     }
 
-    /// The permissions of a token.
-    pub fn grant_of(&self, token: &str) -> Result<&Grant, &'static str> {
-        self.holder_of(token).map(|(_, grant)| grant)
-    }
-
-    /// Looks up a token's name and grant. The lookup time depends only on the token's hash, so it reveals nothing about
-    /// valid tokens.
-    pub fn holder_of(&self, token: &str) -> Result<&(String, Grant), &'static str> {
-        match self.0.get(&sha256(token)).filter(|_| !token.is_empty()) {
+    /// Looks up a token's name and grant, here and in the cluster's access list. The lookup time depends only on the
+    /// token's hash, so it reveals nothing about valid tokens.
+    pub fn holder_of(&self, token: &str, list: Option<&Snapshot>) -> Result<(String, Grant), &'static str> {
+        let id = id_of(token);
+        let listed = || {
+            let listed = list?.valid.get(&id)?;
+            let Kind::Token(rights) = &listed.kind else { return None };
+            let (role, scope) = from_rights(rights)?;
+            Some((listed.name.clone(), Grant { role, scope, expires: rights.expires }))
+        };
+        match listed().or_else(|| self.0.get(&hex(&id.0)).cloned()).filter(|_| !token.is_empty()) {
             None => Err("this server does not recognise the token"),
             Some((_, grant)) if grant.expires.is_some_and(|at| at < unix_seconds()) => {
-                Err("the token has expired: issue a new one with `starling token add`")
+                Err("the token has expired: issue a new one with `starling token`")
             }
             Some(holder) => Ok(holder),
         }
@@ -151,8 +154,14 @@ fn unix_seconds() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed()
 }
 
+/// A token's id in the access list.
+pub fn id_of(token: &str) -> KeyId {
+    let hash = digest(&SHA256, token.as_bytes());
+    KeyId(std::array::from_fn(|at| hash.as_ref()[at]))
+}
+
 fn sha256(text: &str) -> String {
-    hex(digest(&SHA256, text.as_bytes()).as_ref())
+    hex(&id_of(text).0)
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -175,7 +184,7 @@ mod tests {
         let text = format!("\u{feff}# tokens\r\n\r\n{line}own\tReader  {abc} # by hand");
         let tokens = Tokens::parse(&text).unwrap();
         assert_eq!(
-            [&token, "abc", abc].map(|token| tokens.grant_of(token).ok().map(|grant| grant.role)),
+            [&token, "abc", abc].map(|token| tokens.holder_of(token, None).ok().map(|(_, grant)| grant.role)),
             [Some(Role::Writer), Some(Role::Reader), None]
         );
         for end in 1..line.len() - 1 {
@@ -192,7 +201,7 @@ mod tests {
             Some(Duration::from_secs(600)),
         );
         let (token, line) = generate("app", &grant).unwrap();
-        assert_eq!(Tokens::parse(&line).unwrap().grant_of(&token), Ok(&grant));
+        assert_eq!(Tokens::parse(&line).unwrap().holder_of(&token, None).unwrap().1, grant);
         assert!((1..line.len() - 1).all(|end| Tokens::parse(&line[..end]).is_err()));
         assert!(Tokens::parse(&line.replace("prefixes", "prefix")).is_err());
     }

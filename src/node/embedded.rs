@@ -38,10 +38,18 @@ use starling_server::config::Settings;
 use starling_server::{NodeHandle, Observer};
 use starling_transport::invitation::{BadInvitation, Invitation};
 use starling_transport::latch::Latch;
+use starling_transport::runtime::within;
 
-pub use crate::error::Error;
+pub use crate::error::{Error, ErrorKind};
+use crate::peer::PeerStart;
 use crate::recovery;
-use crate::startup::{PeerStart, Startup};
+use crate::startup::{Origin, Startup};
+
+/// The nodes that were dropped and may still be stopping. A new node waits for them, since it may want their directory.
+static DROPPED: Mutex<Vec<Latch>> = Mutex::new(Vec::new());
+
+/// How long the executor may take to run a task, before a drop concludes that it is blocking it.
+const EXECUTOR_WAIT: Duration = Duration::from_millis(100);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -59,15 +67,32 @@ pub struct Options {
 
 impl Options {
     /// Options for a node that keeps its data in `directory`. With no others, a new node bootstraps a single-node
-    /// cluster at `127.0.0.1:7400`.
+    /// cluster at `127.0.0.1:7400`. A relative path starts at the current directory of this call.
     pub fn new(directory: impl Into<PathBuf>) -> Options {
-        let settings = Settings { data: Some(directory.into()), ..Settings::default() };
+        let directory = directory.into();
+        let settings = Settings {
+            data: Some(std::path::absolute(&directory).unwrap_or(directory)),
+            ..Settings::default()
+        };
         Options { settings, credentials: None, invitation: None }
     }
 
-    /// The UDP address to listen on, as text or as a [`SocketAddr`]. Port 0 picks a free port.
+    /// The UDP address to listen on, as text or as a [`SocketAddr`]. Port 0 picks a free port. On a wildcard
+    /// address, a new node without other options is the first peer of a cluster, as with `starling node --new`.
     pub fn listen(mut self, address: impl ToString) -> Options {
         self.settings.listen = Some(address.to_string());
+        self
+    }
+
+    /// The node's name, which must be unique in its cluster.
+    pub fn name(mut self, name: impl Into<String>) -> Options {
+        self.settings.name = Some(name.into());
+        self
+    }
+
+    /// Adds an address or host name at which others reach the node, in place of those that it would choose.
+    pub fn advertise(mut self, address: impl ToString) -> Options {
+        self.settings.advertise.get_or_insert_default().push(address.to_string());
         self
     }
 
@@ -107,7 +132,8 @@ impl Options {
     }
 }
 
-/// A running node. Dropping it blocks until it has stopped, so prefer [`stop`](Node::stop) in async code.
+/// A running node. Prefer [`stop`](Node::stop) to dropping it, which blocks until it has stopped. Only where that would
+/// stall the async-std threads that the node needs, a dropped node stops in the background instead.
 pub struct Node {
     shared: Arc<Shared>,
     /// Closed to stop the node.
@@ -132,10 +158,16 @@ struct Running {
 impl Node {
     /// Starts a node, and returns once it has opened its directory and is listening.
     pub async fn start(options: Options) -> Result<Node, Error> {
+        let dropped = DROPPED.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for ended in dropped {
+            ended.wait().await;
+        }
         let (shared, (stop, stop_requests)) = (Arc::<Shared>::default(), bounded(1));
         let for_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("starling-node".to_owned());
-        thread.spawn(move || for_thread.run(options, &stop_requests)).map_err(Error::new)?;
+        thread
+            .spawn(move || for_thread.run(options, &stop_requests))
+            .map_err(|error| Error::new(ErrorKind::Failed, error))?;
         let node = Node { shared, stop };
         node.unless_failed(node.shared.listening.wait()).await?;
         Ok(node)
@@ -156,7 +188,7 @@ impl Node {
             while let Some(reason) = self.running().handle.why_unready() {
                 if began.elapsed() >= timeout {
                     let details = self.running().handle.status().and_then(|status| status.waiting_for);
-                    return Err(Error::new(details.unwrap_or(reason)));
+                    return Err(Error::new(ErrorKind::NotReady, details.unwrap_or(reason)));
                 }
                 Timer::after(POLL_INTERVAL).await;
             }
@@ -175,7 +207,9 @@ impl Node {
     /// cluster. After a disk failure or a panic, the directory stays locked until the process exits.
     pub async fn failed(&self) -> Error {
         self.shared.ended.wait().await;
-        self.shared.error().unwrap_or_else(|| Error::new("an administrator has stopped the node"))
+        self.shared
+            .error()
+            .unwrap_or_else(|| Error::new(ErrorKind::Stopped, "an administrator has stopped the node"))
     }
 
     /// Finishes the requests in flight, tells the other members, and releases the directory and the port. Fails if
@@ -198,7 +232,16 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.stop.close();
-        block_on(self.shared.ended.wait());
+        let ended = &self.shared.ended;
+        let is_executor_stalled =
+            || block_on(within(EXECUTOR_WAIT, async_std::task::spawn(async {}))).is_none();
+        while block_on(within(POLL_INTERVAL, ended.wait())).is_none() {
+            if async_std::task::try_current().is_some() && is_executor_stalled() {
+                let mut dropped = DROPPED.lock().unwrap_or_else(PoisonError::into_inner);
+                dropped.retain(|ended| !ended.is_set());
+                return dropped.push(ended.clone());
+            }
+        }
     }
 }
 
@@ -213,18 +256,23 @@ impl Shared {
     fn run(self: Arc<Shared>, options: Options, stop_requests: &Receiver<()>) {
         let run = || {
             let Options { settings, credentials, invitation } = options;
-            let invitation = invitation.transpose().map_err(Error::new)?;
+            let invitation =
+                invitation.transpose().map_err(|error| Error::new(ErrorKind::Invitation, error))?;
             if invitation.is_some() && credentials.is_some() {
-                return Err(Error::new("give a node credentials or an invitation, but not both"));
+                return Err(Error::new(
+                    ErrorKind::Options,
+                    "give a node credentials or an invitation, but not both",
+                ));
             }
-            let startup = Startup::prepare(&settings, Settings::default(), invitation.as_ref(), credentials)
-                .map_err(Error::new)?;
+            let origin = invitation.map_or(Origin::Unstated, Origin::Invitation);
+            let startup = Startup::prepare(&settings, Settings::default(), &origin, credentials)
+                .map_err(Error::of_startup)?;
             let options = startup.server_options();
             let observer = Listener(Arc::clone(&self), startup.credentials, startup.peer);
             block_on(recovery::run(options, observer, stop_requests))
         };
-        let outcome =
-            catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(Error::new("the node panicked")));
+        let outcome = catch_unwind(AssertUnwindSafe(run))
+            .unwrap_or_else(|_| Err(Error::new(ErrorKind::Failed, "the node panicked")));
         if let Some(running) = self.running() {
             let deadline = Instant::now() + RELEASE_TIMEOUT;
             while UdpSocket::bind(running.handle.address()).is_err() && Instant::now() < deadline {
@@ -251,7 +299,7 @@ impl Observer for Listener {
     fn listening(&mut self, handle: NodeHandle) {
         let Listener(shared, credentials, peer) = self;
         if let Some(peer) = peer {
-            peer.remember();
+            peer.follow(&handle);
         }
         let running = Running { handle, credentials: credentials.clone() };
         *shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);

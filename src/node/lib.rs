@@ -4,7 +4,7 @@
 //! settings ──▶ startup ──▶ recovery::run ──▶ starling_server::run
 //!                 │ join           accepts an invitation
 //!                 │ peer           the files that a peer remembers
-//!                 │ credentials    from files, or from the development CA
+//!                 │ credentials    from the access list, from files, or from the development CA
 //! ```
 //!
 //! Only [`embedded`] is a stable API. It is `starling::node`.
@@ -14,7 +14,7 @@
 pub mod credentials;
 pub mod embedded;
 mod error;
-mod join;
+pub mod join;
 pub mod peer;
 pub mod recovery;
 pub mod startup;

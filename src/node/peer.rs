@@ -1,54 +1,73 @@
-//! A *peer* is a node that remembers its settings: one that joined by invitation, or that advertises its machine's
+//! A *peer* is a node that remembers its settings: one that has an access list, or that advertises its machine's
 //! addresses. It keeps these files in its data directory:
 //!
 //! ```text
-//! peer.toml    its settings, in the format of a configuration file, and the table [invited]
-//! peer.key     its private key, if it was invited
-//! peer.pem     its certificate, likewise
-//! ca.pem       the certificate of the inviter's CA, or of the development CA
+//! peer.toml    its settings, in the format of a configuration file, and the tables [invited] and [learned]
+//! client.toml  how commands on its machine connect
+//! access.toml  the cluster's access list
+//! peer.key     its private key
+//! peer.pem     its certificate
+//! ca.pem       the certificate of the cluster's CA
 //! ```
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf, absolute};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_server::config::{ConfigError, LogSettings, Settings, load_toml};
+use starling_server::access::files::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, save_credentials};
+use starling_server::config::{ConfigError, CredentialFiles, LogSettings, Settings, load_toml};
+use starling_server::{NodeHandle, addresses};
+use starling_transport::client_file::ClientFile;
+use starling_transport::{Credentials, small_file};
 
-pub(crate) const SETTINGS_FILE: &str = "peer.toml";
-pub(crate) const KEY_FILE: &str = "peer.key";
-pub(crate) const CERTIFICATE_FILE: &str = "peer.pem";
-pub(crate) const CA_FILE: &str = "ca.pem";
+pub const SETTINGS_FILE: &str = "peer.toml";
 
 const INVITED_TABLE: &str = "invited";
+const LEARNED_TABLE: &str = "learned";
 const HEADER: &str = "# This peer rewrites these settings at every start. Flags override them, and are remembered too.\n\
                       # To forget a setting, stop the peer and delete its line.\n";
 
+/// How often a running peer compares its files with the cluster.
+const SAVE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The contents of a peer's `peer.toml`.
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub(crate) data: PathBuf,
     pub(crate) settings: Settings,
-    pub invited: Option<Invited>,
+    pub(crate) invited: Option<Invited>,
+    pub(crate) learned: Learned,
 }
 
-/// How a peer got its certificate.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Invited {
-    /// The host name of the machine that has the CA's key.
-    pub by: String,
+pub(crate) struct Invited {
     /// The ids of all invitations that it has accepted, so that a command that names one just starts the node.
     pub(crate) invitations: Vec<String>,
 }
 
+/// What a peer has learned from its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Learned {
+    /// Whether the cluster has an access list. The peer must then never start without it.
+    pub(crate) has_access_list: bool,
+    /// The members' last known addresses, which it uses as seeds.
+    pub(crate) members: Vec<SocketAddr>,
+}
+
 impl Peer {
     pub(crate) fn new(data: &Path) -> Peer {
-        Peer { data: data.to_owned(), settings: Settings::default(), invited: None }
+        Peer {
+            data: data.to_owned(),
+            settings: Settings::default(),
+            invited: None,
+            learned: Learned::default(),
+        }
     }
 
     /// Returns `None` if the directory is not a peer's.
-    pub fn load(data: &Path) -> Result<Option<Peer>, ConfigError> {
+    pub(crate) fn load(data: &Path) -> Result<Option<Peer>, ConfigError> {
         let path = data.join(SETTINGS_FILE);
         let mut table: toml::Table = match load_toml(&path) {
             Err(ConfigError::File { error, .. })
@@ -66,19 +85,15 @@ impl Peer {
         }
         let invalid = |error| ConfigError::Syntax { path: path.clone(), error: Box::new(error) };
         let invited = table.remove(INVITED_TABLE).map(toml::Value::try_into).transpose().map_err(invalid)?;
-        Ok(Some(Peer { data: data.to_owned(), settings: table.try_into().map_err(invalid)?, invited }))
+        let learned = table.remove(LEARNED_TABLE).map(toml::Value::try_into).transpose().map_err(invalid)?;
+        let settings = table.try_into().map_err(invalid)?;
+        Ok(Some(Peer { data: data.to_owned(), settings, invited, learned: learned.unwrap_or_default() }))
     }
 
     /// The settings that apply where flags and configuration files are silent.
     pub(crate) fn defaults(&self) -> Settings {
-        let file = |name| self.invited.as_ref().map(|_| self.data.join(name));
-        let files = Settings {
-            ca: file(CA_FILE),
-            cert: file(CERTIFICATE_FILE),
-            key: file(KEY_FILE),
-            ..Settings::default()
-        };
-        self.settings.clone().or(files)
+        let listen = self.learned.has_access_list.then(|| addresses::wildcard().to_owned());
+        self.settings.clone().or(Settings { listen, ..Settings::default() })
     }
 
     /// Adds these flags to the settings, except those that are meant for one run.
@@ -88,7 +103,7 @@ impl Peer {
         self.settings = Settings { data: None, recover: None, accept_loss: None, faults: None, log, ..all };
         let Settings { ca, cert, key, http, .. } = &mut self.settings;
         for path in [ca, cert, key, &mut http.tokens].into_iter().flatten() {
-            *path = std::path::absolute(&path).unwrap_or(path.clone());
+            *path = absolute(&path).unwrap_or(path.clone());
         }
     }
 
@@ -100,26 +115,77 @@ impl Peer {
             if let Some(invited) = &self.invited {
                 table.insert(INVITED_TABLE.to_owned(), toml::Value::try_from(invited)?);
             }
+            table.insert(LEARNED_TABLE.to_owned(), toml::Value::try_from(&self.learned)?);
             Ok(format!("{HEADER}{table}"))
         };
         let text = text().map_err(|error: toml::ser::Error| format!("cannot save the settings: {error}"))?;
-        replace_file(&self.data, SETTINGS_FILE, &text)
+        small_file::replace(&self.data, SETTINGS_FILE, &text)
     }
 }
 
-/// Writes a file atomically and durably. Only its owner can read a `.key` file.
-pub fn replace_file(folder: &Path, name: &str, text: &str) -> Result<(), String> {
-    let (path, draft) = (folder.join(name), folder.join(format!(".{name}.new")));
-    let write = || -> io::Result<()> {
-        let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
-        let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&draft)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&draft, &path)?;
-        File::open(folder)?.sync_all()
-    };
-    if fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
-        return Ok(());
+/// A node that is a peer, or becomes one if it gets an access list, with the settings of this start.
+#[derive(Clone)]
+pub struct PeerStart {
+    pub(crate) peer: Peer,
+    pub(crate) credentials: Credentials,
+    /// The files of a peer that has its own CA.
+    pub(crate) files: Option<CredentialFiles>,
+    /// Whether it is a peer from the start.
+    pub is_peer: bool,
+    /// Whether this is its first start as a peer.
+    pub is_first: bool,
+}
+
+impl PeerStart {
+    /// Writes the peer's files, and keeps them current until the node stops. Call this once the node is listening, so
+    /// that settings with which it cannot start are not remembered.
+    pub fn follow(&self, node: &NodeHandle) {
+        // With a list, the server keeps these files.
+        let issued = self
+            .credentials
+            .access()
+            .filter(|access| self.is_peer && access.list().is_none())
+            .map(|access| access.issued());
+        if let Some(Err(error)) = issued.map(|issued| save_credentials(&self.peer.data, &issued)) {
+            tracing::warn!("{error}");
+        }
+        let (this, node) = (self.clone(), node.clone());
+        let mut saved = this.current(&node).inspect(save);
+        async_std::task::spawn(async move {
+            while node.is_running() {
+                if let Some(new) = this.current(&node)
+                    && saved.as_ref().is_none_or(|old| (&old.0.learned, &old.1) != (&new.0.learned, &new.1))
+                {
+                    saved = async_std::task::spawn_blocking(move || Some(new).inspect(save)).await;
+                }
+                async_io::Timer::after(SAVE_INTERVAL).await;
+            }
+        });
     }
-    write().map_err(|error| format!("cannot write {}: {error}", path.display()))
+
+    /// What the files should say; `None` unless the node is a peer.
+    fn current(&self, node: &NodeHandle) -> Option<(Peer, ClientFile)> {
+        let has_access_list = self.credentials.list().is_some();
+        let mut peer = (self.is_peer || has_access_list).then(|| self.peer.clone())?;
+        let (members, own) = node.member_addresses().unwrap_or_else(|| (peer.learned.members, Vec::new()));
+        let files = match &self.files {
+            Some(CredentialFiles { ca, certificate, key }) => {
+                Some([ca, certificate, key].map(|path| absolute(path).unwrap_or(path.clone())))
+            }
+            None => {
+                self.credentials.access().map(|_| [CA_FILE, CERTIFICATE_FILE, KEY_FILE].map(PathBuf::from))
+            }
+        };
+        // With the members, commands also work while this peer is down.
+        let own = Vec::from_iter(own.into_iter().filter(|address| *address != node.local_address()));
+        let client = ClientFile::new(&[&[node.local_address()], &members[..], &own].concat(), files);
+        peer.learned = Learned { has_access_list, members };
+        Some((peer, client))
+    }
+}
+
+fn save((peer, client): &(Peer, ClientFile)) {
+    if let Err(error) = peer.save().and_then(|()| client.save(&peer.data)) {
+        tracing::warn!("{error}; the next start may need the same flags again");
+    }
 }

@@ -19,7 +19,7 @@ use starling_core::wire::client::Topology;
 use starling_server::{Observer, Recovery, RunError, ServerOptions};
 use starling_store::{LOST_FOLDER_PREFIX, is_node_file};
 
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::peer::SETTINGS_FILE;
 
 /// How long to wait for the other members to notice that the node is down. Its previous process may have been
@@ -42,7 +42,7 @@ pub async fn run(
     let (name, seeds) = (&launch.node.name, &launch.node.seeds);
     let lost = match starling_server::run(launch.clone(), observer.clone(), stop_requests).await {
         Err(error) if matches!(launch.recovery, Recovery::Wanted) && error.is_data_loss() => error,
-        outcome => return outcome.map_err(failure),
+        outcome => return outcome.map_err(Error::of_run),
     };
     tracing::warn!("{lost}; looking up {name} on the other members");
     let stopped = async {
@@ -54,14 +54,12 @@ pub async fn run(
         // Unless the directory is outdated, a later start may succeed, for example once the other process has stopped.
         let is_superseded = matches!(refusal, Refusal::StillAlive(_)) && lost.is_superseded();
         let (Refusal::StillAlive(why) | Refusal::Other(why)) = refusal;
-        Error {
-            message: format!("{lost}, and {name} cannot be recovered: {why}. Nothing was changed"),
-            is_superseded,
-        }
+        let kind = if is_superseded { ErrorKind::Superseded } else { ErrorKind::DataLost };
+        Error::new(kind, format!("{lost}, and {name} cannot be recovered: {why}. Nothing was changed"))
     })?;
     let Some(known) = known else { return Ok(()) };
     if !matches!(lost, RunError::NoData(_)) {
-        let aside = move_aside(&launch.data).map_err(Error::new)?;
+        let aside = move_aside(&launch.data).map_err(|problem| Error::new(ErrorKind::Failed, problem))?;
         tracing::warn!(from = %launch.data.display(), to = %aside.display(), "moved the old data aside");
     }
     tracing::info!(
@@ -70,11 +68,7 @@ pub async fn run(
         "rejoining the cluster under this node's previous identity"
     );
     let launch = ServerOptions { recovery: Recovery::As(Box::new(known)), ..launch };
-    starling_server::run(launch, observer, stop_requests).await.map_err(failure)
-}
-
-fn failure(error: RunError) -> Error {
-    Error { message: error.to_string(), is_superseded: error.is_superseded() }
+    starling_server::run(launch, observer, stop_requests).await.map_err(Error::of_run)
 }
 
 /// Why recovery was refused.
@@ -181,11 +175,13 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
     }
     let members = ring.values().filter(|is_in_ring| **is_in_ring).count();
     let needed = (members / 2 + 1).min(members.saturating_sub(1)).max(1);
-    if bootstrapped.len() < needed {
+    // Only members count, unless the lost node was the only one.
+    let is_member = |topology: &&&Topology| members == 1 || ring.get(&topology.node) == Some(&true);
+    let responding = bootstrapped.iter().filter(is_member).count();
+    if responding < needed {
+        let others = members.saturating_sub(1);
         return Err(format!(
-            "{needed} of the other {} members of the ring must respond, but only {} did",
-            members.saturating_sub(1),
-            bootstrapped.len(),
+            "{needed} of the other {others} members of the ring must respond, but only {responding} did"
         ));
     }
     let reaches_it = |topology: &&&Topology| {
@@ -297,6 +293,8 @@ mod tests {
         let refused = |views: &[Topology], wanted: u64| decide(&name(wanted), views).unwrap_err();
         assert!(refused(&views, 4).contains("the cluster has no member named n4"));
         assert!(refused(&views[..1], 3).contains("2 of the other 2 members"));
+        let outsider = of(9, member(3, 4, false));
+        assert!(refused(&[views[0].clone(), outsider], 3).contains("but only 1 did"));
         assert!(refused(&[], 3).contains("do not belong to a cluster"));
         let mut twin = member(5, 1, false);
         twin.entry.name = name(3);

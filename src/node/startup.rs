@@ -3,14 +3,25 @@
 use std::error::Error;
 
 use starling_core::ring::entry::Name;
+use starling_server::access::files::{LIST_FILE, load_list};
 use starling_server::config::{ServerConfig, Settings};
 use starling_server::{Recovery, ServerOptions, machine};
 use starling_store::OpenError;
 use starling_transport::Credentials;
 use starling_transport::invitation::Invitation;
 
-use crate::peer::{CA_FILE, KEY_FILE, Peer, SETTINGS_FILE, replace_file};
+use crate::error::ErrorKind;
+use crate::peer::{Peer, PeerStart, SETTINGS_FILE};
 use crate::{credentials, join};
+
+/// Where a node that has no cluster yet is told to get one.
+pub enum Origin {
+    /// From its settings.
+    Unstated,
+    /// It is the first peer of a new cluster.
+    New,
+    Invitation(Invitation),
+}
 
 /// A node that is ready to start.
 pub struct Startup {
@@ -18,28 +29,19 @@ pub struct Startup {
     pub defaults: Settings,
     pub config: ServerConfig,
     pub credentials: Credentials,
-    /// `None` unless the node is a peer.
+    /// `None` if the node is no peer, and cannot become one.
     pub peer: Option<PeerStart>,
 }
 
-/// A peer with the settings of this start.
-#[derive(Clone)]
-pub struct PeerStart {
-    peer: Peer,
-    /// The certificate of the development CA, if the peer uses that.
-    development_ca: Option<String>,
-    /// Whether this is its first start as a peer.
-    pub is_first: bool,
-}
-
-impl PeerStart {
-    /// Call this once the node is listening, so that settings with which it cannot start are not remembered.
-    pub fn remember(&self) {
-        let ca = self.development_ca.as_ref().map_or(Ok(()), |ca| replace_file(&self.peer.data, CA_FILE, ca));
-        if let Err(error) = ca.and_then(|()| self.peer.save()) {
-            tracing::warn!("{error}; the next start needs the same flags again");
-        }
-    }
+/// Whether a node with these settings would bootstrap a cluster of its own, without being told its size.
+#[must_use]
+pub fn would_bootstrap(settings: &Settings) -> bool {
+    let is_unused =
+        |data: &std::path::Path| !data.join("format").exists() && !data.join(SETTINGS_FILE).exists();
+    settings.data().is_ok_and(|data| is_unused(data) && join::pending_keys(data).next().is_none())
+        && settings.seeds.as_ref().is_none_or(Vec::is_empty)
+        && settings.found.is_none()
+        && settings.recover != Some(true)
 }
 
 impl Startup {
@@ -48,46 +50,48 @@ impl Startup {
     pub fn prepare(
         flags: &Settings,
         files: Settings,
-        invitation: Option<&Invitation>,
+        origin: &Origin,
         in_memory: Option<Credentials>,
     ) -> Result<Startup, Box<dyn Error>> {
         let given = flags.clone().or(files);
         let data = given.data()?;
-        let mut peer = Peer::load(data)?;
-        let is_first = peer.is_none();
-        let invited = peer.as_ref().and_then(|peer| peer.invited.as_ref());
-        let is_new =
-            |new: &&Invitation| invited.is_none_or(|invited| !invited.invitations.contains(&new.id()));
-        if let Some(invitation) = invitation.filter(is_new) {
-            peer = Some(join::accept(invitation, &given, flags, peer.unwrap_or_else(|| Peer::new(data)))?);
-        }
+        let stored = Peer::load(data)?;
+        let is_first = stored.is_none();
+        let peer = enter_cluster(origin, (&given, flags), stored, in_memory.is_some())?;
 
         let mut defaults = peer.as_ref().map(Peer::defaults).unwrap_or_default();
-        let mut config = given.clone().or(defaults.clone()).resolve()?;
-        check_not_bootstrapping_by_mistake(&config, peer.as_ref())?;
+        let mut settings = given.clone().or(defaults.clone());
+        let members = peer.iter().flat_map(|peer| &peer.learned.members);
+        settings.seeds.get_or_insert_default().extend(members.map(ToString::to_string));
+        let mut config = settings.resolve()?;
+        check_not_bootstrapping_by_mistake(&config, is_first)?;
         let files = config.credentials.clone().filter(|_| in_memory.is_none());
-        let loaded = in_memory.or(files.as_ref().map(credentials::load).transpose()?);
+        let own_ca = in_memory.or(files.as_ref().map(credentials::load).transpose()?);
+        let loaded = stored_credentials(&config, peer.as_ref(), own_ca)?;
         if given.name.is_none() && defaults.name.is_none() {
             config.node.name = default_name(&config, loaded.as_ref())?;
             defaults.name = Some(config.node.name.to_string());
         }
-        let (mut credentials, development_ca) = match loaded {
-            Some(loaded) => (credentials::check(loaded, files.as_ref(), &config)?, None),
-            None => {
-                let known_ca = peer.as_ref().map(|_| data.join(CA_FILE));
-                credentials::issue(&config, known_ca.as_deref()).map(|(issued, ca)| (issued, Some(ca)))?
-            }
+        if let Some(list) = loaded.as_ref().and_then(Credentials::list).filter(|_| given.cluster.is_none()) {
+            config.cluster = defaults.cluster.insert(list.list.cluster.clone()).clone();
+        }
+        let mut credentials = match loaded {
+            Some(loaded) => credentials::check(loaded, files.as_ref(), &config)?,
+            None => credentials::issue(&config, peer.is_some())?,
         };
         credentials.revoke(config.revoked.clone());
 
-        let peer =
-            peer.or_else(|| config.names.follows_machine().then(|| Peer::new(data))).map(|mut peer| {
-                let (name, cluster) = (Some(config.node.name.to_string()), Some(config.cluster.clone()));
-                // These say who the node is, so they count even if they come from a configuration file.
-                let Settings { listen, ca, cert, key, .. } = given.clone();
-                peer.remember(Settings { name, cluster, listen, ca, cert, key, ..flags.clone() });
-                PeerStart { peer, development_ca, is_first }
-            });
+        let is_peer = peer.is_some() || config.names.follows_machine() || credentials.list().is_some();
+        let peer = (is_peer || credentials.access().is_some()).then(|| {
+            let mut peer = peer.unwrap_or_else(|| Peer::new(data));
+            let (name, cluster) = (Some(config.node.name.to_string()), Some(config.cluster.clone()));
+            // These say who the node is, so they count even if they come from a configuration file.
+            let Settings { listen, ca, cert, key, .. } = given.clone();
+            // A node on the default loopback address stays there if it becomes a peer.
+            let listen = listen.or(defaults.listen.is_none().then(|| config.listen.to_string()));
+            peer.remember(Settings { name, cluster, listen, ca, cert, key, ..flags.clone() });
+            PeerStart { peer, credentials: credentials.clone(), files, is_peer, is_first }
+        });
         Ok(Startup { defaults, config, credentials, peer })
     }
 
@@ -112,27 +116,111 @@ impl Startup {
     }
 }
 
+/// Accepts a new invitation or creates a cluster, if that is what this start is for. `given` has all settings, and `flags`
+/// those to remember.
+fn enter_cluster(
+    origin: &Origin,
+    (given, flags): (&Settings, &Settings),
+    stored: Option<Peer>,
+    has_credentials: bool,
+) -> Result<Option<Peer>, Box<dyn Error>> {
+    let (data, has_own_ca) = (given.data()?, has_credentials || given.ca.is_some());
+    let mut new = Peer::new(data);
+    new.learned.has_access_list = true;
+    let is_first_peer = match origin {
+        Origin::Invitation(invitation) => {
+            let accepted =
+                stored.iter().flat_map(|peer| &peer.invited).flat_map(|invited| &invited.invitations);
+            if Vec::from_iter(accepted).contains(&&invitation.id()) {
+                return Ok(stored);
+            }
+            return join::accept(invitation, given, flags, stored.unwrap_or(new)).map(Some);
+        }
+        Origin::New if has_own_ca || given.found.is_some() || given.seeds.is_some() => {
+            return Err("--new cannot be combined with --found, --seed, or --ca, --cert and --key".into());
+        }
+        // The first start may have failed after it had written the list.
+        Origin::New if stored.is_none() && data.join("format").exists() => {
+            return Ok(data.join(LIST_FILE).exists().then_some(new));
+        }
+        Origin::New => would_bootstrap(given),
+        Origin::Unstated => {
+            would_bootstrap(given) && !has_own_ca && given.clone().resolve()?.names.follows_machine()
+        }
+    };
+    if !is_first_peer {
+        return Ok(stored);
+    }
+    given.clone().or(new.defaults()).resolve()?;
+    let cluster = given.cluster.clone().unwrap_or_else(|| format!("starling-{}", random_suffix()));
+    credentials::create_cluster(data, &cluster, &given.name.clone().unwrap_or_else(unique_name))?;
+    Ok(Some(new))
+}
+
+/// The credentials that a node already has; `None` if it needs some from the development CA.
+fn stored_credentials(
+    config: &ServerConfig,
+    peer: Option<&Peer>,
+    own_ca: Option<Credentials>,
+) -> Result<Option<Credentials>, Box<dyn Error>> {
+    let (data, addresses) =
+        (&config.data, Vec::from_iter(config.node.addresses.iter().map(|address| address.ip())));
+    let unusable = |problem: String| {
+        let name = peer.and_then(|peer| peer.settings.name.as_deref()).unwrap_or("NAME");
+        format!(
+            "{problem}. Run `starling invite --name {name}` on another peer, and start this one with that invitation"
+        )
+    };
+    // Falling back to the CA would admit every former peer, since they all have its key.
+    let missing = || {
+        Err(unusable(format!("this peer's access list {} is missing", data.join(LIST_FILE).display())).into())
+    };
+    match (load_list(data).map_err(unusable)?, peer) {
+        (Some(_), _) if own_ca.is_some() => {
+            Err("this peer has an access list and its own key, so it takes no --ca, --cert and --key".into())
+        }
+        (Some(list), _) => Ok(Some(
+            credentials::listed(data, list, &addresses).map_err(|error| unusable(error.to_string()))?,
+        )),
+        (None, Some(peer)) if peer.learned.has_access_list => missing(),
+        (None, _) if own_ca.is_some() => {
+            if own_ca.as_ref().is_some_and(Credentials::is_listed) {
+                missing()
+            } else {
+                Ok(own_ca)
+            }
+        }
+        (None, peer) => match credentials::invited(data) {
+            Ok(stored) if stored.is_listed() => missing(),
+            stored if peer.is_some_and(|peer| peer.invited.is_some()) => stored.map(Some),
+            _ => Ok(None),
+        },
+    }
+}
+
 /// A node without data and seeds bootstraps a cluster of its own. That is wrong if its directory belongs to a peer.
-fn check_not_bootstrapping_by_mistake(config: &ServerConfig, peer: Option<&Peer>) -> Result<(), String> {
-    let (data, key) = (&config.data, config.data.join(KEY_FILE));
+fn check_not_bootstrapping_by_mistake(config: &ServerConfig, is_first: bool) -> Result<(), Box<dyn Error>> {
+    let data = &config.data;
     if data.join("format").exists()
         || config.recover
         || config.node.awaits_seeds
         || !config.node.seeds.is_empty()
     {
         Ok(())
-    } else if peer.is_some() {
-        Err(format!(
+    } else if !is_first {
+        let message = format!(
             "this peer's data is missing: add --recover --seed HOST to rebuild it from the other peers, or delete {} \
              to start a new cluster",
             data.join(SETTINGS_FILE).display()
-        ))
-    } else if key.exists() && config.credentials.is_none() {
+        );
+        Err(crate::error::Error::new(ErrorKind::DataLost, message).into())
+    } else if let Some(key) = join::pending_keys(data).next() {
         Err(format!(
             "this node was interrupted while it accepted an invitation: add --invite again to resume, or delete {} to \
              give up",
             key.display()
-        ))
+        )
+        .into())
     } else {
         Ok(())
     }
@@ -157,5 +245,9 @@ fn default_name(config: &ServerConfig, credentials: Option<&Credentials>) -> Res
 
 /// The host name with a random suffix, because many machines have the same host name.
 pub(crate) fn unique_name() -> String {
-    format!("{}-{}", machine::name(), String::from_iter((0..5).map(|_| fastrand::digit(36))))
+    format!("{}-{}", machine::name(), random_suffix())
+}
+
+fn random_suffix() -> String {
+    String::from_iter((0..5).map(|_| fastrand::digit(36)))
 }

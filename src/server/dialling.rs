@@ -11,6 +11,7 @@ use starling_core::ring::entry::Name;
 use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_transport::endpoint::Endpoint;
+use starling_transport::error::ConnectError;
 use starling_transport::identity::Identity;
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
 use starling_transport::tls::Protocol;
@@ -35,6 +36,8 @@ pub(super) enum DialFailure {
     OwnAddress,
     /// A different node, with this name, answered at the address.
     OtherNode(SocketAddr, Name),
+    /// The peer at this address says that this node's key is revoked.
+    Revoked(SocketAddr),
     /// No node answered, or the handshake failed.
     Unreachable(String),
 }
@@ -45,6 +48,9 @@ impl DialFailure {
         match self {
             DialFailure::OwnAddress => None,
             DialFailure::OtherNode(address, name) => Some(format!("{address} now belongs to {name}")),
+            DialFailure::Revoked(address) => {
+                Some(format!("{address} says that this peer's key has been revoked"))
+            }
             DialFailure::Unreachable(problem) => Some(problem.clone()),
         }
     }
@@ -65,7 +71,7 @@ pub(super) async fn dial_any_address(
     let keep_other = &keep_other;
     let attempts = addresses.iter().copied().enumerate().map(|(index, address)| async move {
         match dial(endpoint, address, own.clone()).await {
-            Err(problem) => Err((index, DialFailure::Unreachable(problem))),
+            Err(failure) => Err((index, failure)),
             Ok(dialled) if is_same_node(own, &dialled.hello, address) => {
                 dialled.sender.close(CloseCode::DONE, "the node connected to itself");
                 Err((index, DialFailure::OwnAddress))
@@ -98,8 +104,11 @@ pub(super) fn is_same_node(own: &Hello, hello: &Hello, address: SocketAddr) -> b
     hello.node == own.node
 }
 
-async fn dial(endpoint: &Endpoint, address: SocketAddr, own: Hello) -> Result<Dialled, String> {
-    let link = endpoint.connect(address, Protocol::Peer).await.map_err(|error| error.to_string())?;
+async fn dial(endpoint: &Endpoint, address: SocketAddr, own: Hello) -> Result<Dialled, DialFailure> {
+    let link = endpoint.connect(address, Protocol::Peer).await.map_err(|error| match error {
+        ConnectError::Refused { code: CloseCode::REVOKED, .. } => DialFailure::Revoked(address),
+        error => DialFailure::Unreachable(error.to_string()),
+    })?;
     // The accepting side makes the same check.
     if let (Identity::Node { cluster: ours, .. }, Identity::Node { cluster: theirs, .. }) =
         (endpoint.identity(), link.identity())
@@ -108,14 +117,14 @@ async fn dial(endpoint: &Endpoint, address: SocketAddr, own: Hello) -> Result<Di
         let reason =
             format!("the certificate belongs to {}, but this node is in cluster {ours}", link.identity());
         link.close(CloseCode::WRONG_CLUSTER, &reason);
-        return Err(reason);
+        return Err(DialFailure::Unreachable(reason));
     }
     let (sender, mut receiver) = (link.sender, link.receiver);
     match exchange_hellos(&sender, &mut receiver, &own).await {
         Ok((hello, early_frames)) => Ok(Dialled { address, own, hello, sender, receiver, early_frames }),
         Err((code, reason)) => {
             sender.close(code, &reason);
-            Err(format!("{address}: {reason}"))
+            Err(DialFailure::Unreachable(format!("{address}: {reason}")))
         }
     }
 }
@@ -147,7 +156,7 @@ pub(super) async fn exchange_hellos(
         Identity::Node { name, .. } if *name == hello.name.as_str() => {}
         other => {
             let reason =
-                format!("{other} claims the name {}, which does not match its certificate", hello.name);
+                format!("{other} claims the name {}, which does not match its credentials", hello.name);
             return Err((CloseCode::FORBIDDEN, reason));
         }
     }

@@ -2,6 +2,7 @@
 
 mod activity;
 mod disk_health;
+mod members;
 mod notices;
 mod reports;
 mod responses;
@@ -17,7 +18,7 @@ use futures_lite::future;
 use starling_core::id::{Incarnation, NodeId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::time::{Moment, Now};
-use starling_core::wire::client::{Answer, ClientFault, Code, NodeSettings, Problem};
+use starling_core::wire::client::{Answer, ClientFault, Code, NodeSettings, Problem, Request};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::run_history::RunHistory;
 use starling_protocol::input::Input;
@@ -25,12 +26,13 @@ use starling_protocol::node::Node;
 use starling_protocol::output::Output;
 use starling_protocol::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
 use starling_protocol::storage::op::DiskReply;
-use starling_store::{Disk, DiskOptions, Poisoned};
+use starling_store::{Disk, DiskOptions};
 use starling_transport::link::LinkSender;
 use starling_transport::meter::Meter;
 
 use self::disk_health::SlowDisks;
 use super::RunError;
+use super::access::Access;
 use super::activity::RequestTracker;
 use super::client_faults::ClientFaults;
 use super::clock::Clock;
@@ -47,6 +49,9 @@ const PREFETCH_GROUP: usize = 64;
 pub(super) struct Driver {
     state: Mutex<DriverState>,
     peers: Peers,
+    /// `None` for a node that has its own CA.
+    access: Option<Access>,
+    upkeep_due: Event,
     client_faults: ClientFaults,
     clock: Clock,
     /// Wakes the timer task when the node's next deadline moves earlier.
@@ -77,6 +82,10 @@ struct DriverState {
     disk_space: DiskSpace,
     slow_disks: SlowDisks,
     sessions: BTreeMap<SessionId, Session>,
+    /// The sessions that each stand for one [relayed](super::relay) question, with the links that they came on.
+    relayed: BTreeMap<SessionId, LinkSender>,
+    /// Since when each member has been down.
+    down_since: BTreeMap<NodeId, Moment>,
     /// The requests in flight whose replies the lab wants lost or delayed.
     faulty_replies: BTreeMap<(SessionId, u64), ClientFault>,
     /// The number of the latest session.
@@ -104,6 +113,7 @@ impl Driver {
         disk: Disk,
         outputs: Vec<Output>,
         peers: Peers,
+        access: Option<Access>,
         clock: Clock,
     ) -> Arc<Driver> {
         let state = DriverState {
@@ -112,6 +122,8 @@ impl Driver {
             disk_space: DiskSpace::UNKNOWN,
             slow_disks: SlowDisks::default(),
             sessions: BTreeMap::new(),
+            relayed: BTreeMap::new(),
+            down_since: BTreeMap::new(),
             faulty_replies: BTreeMap::new(),
             last_session: 0,
             waiting: WaitingInputs::default(),
@@ -127,6 +139,8 @@ impl Driver {
         let driver = Driver {
             state: Mutex::new(state),
             peers,
+            access,
+            upkeep_due: Event::new(),
             client_faults: ClientFaults::default(),
             clock,
             deadline_moved: Arc::default(),
@@ -199,6 +213,16 @@ impl Driver {
         session
     }
 
+    /// Passes a request to the node, and sends its answer to the other node that relayed it.
+    pub(super) fn handle_relayed(&self, link: LinkSender, id: u64, request: Request) {
+        let mut state = self.lock();
+        state.last_session += 1;
+        let session = SessionId(state.last_session);
+        state.relayed.insert(session, link);
+        drop(state);
+        self.handle([Input::Client { session, id, deadline_ms: 5_000, request }]);
+    }
+
     /// Removes a client's session. Later responses to it are dropped.
     pub(super) fn close_session(&self, session: SessionId) {
         let mut state = self.lock();
@@ -261,6 +285,25 @@ impl Driver {
 
     pub(super) fn peers(&self) -> &Peers {
         &self.peers
+    }
+
+    pub(super) fn access(&self) -> Option<&Access> {
+        self.access.as_ref()
+    }
+
+    /// Notify this to run the [upkeep](super::upkeep) now.
+    pub(super) fn upkeep_due(&self) -> &Event {
+        &self.upkeep_due
+    }
+
+    /// Whether the node still has its data directory.
+    pub(super) fn is_running(&self) -> bool {
+        self.lock().disk.is_some()
+    }
+
+    /// Makes the process exit.
+    pub(super) fn fail(&self, error: RunError) {
+        let _ = self.failed.0.try_send(error);
     }
 
     /// Passes [`Input::Deadline`] to the node whenever its next deadline has passed, until the driver is
@@ -327,7 +370,7 @@ impl Driver {
                 }
                 self.process_outputs(state, now);
             }
-            Err(poisoned) => self.poison(poisoned),
+            Err(poisoned) => self.fail(poisoned.into()),
         }
     }
 
@@ -447,16 +490,11 @@ impl Driver {
                 let Some(disk) = state.disk.as_mut() else { return };
                 match disk.submit(ticket, request, &mut state.replies) {
                     Ok(()) => handle_disk_replies(state, now),
-                    Err(poisoned) => self.poison(poisoned),
+                    Err(poisoned) => self.fail(poisoned.into()),
                 }
             }
             Output::Notice(notice) => self.on_notice(state, &notice),
         }
-    }
-
-    /// Reports that the disk has failed, which makes the process exit.
-    fn poison(&self, poisoned: Poisoned) {
-        let _ = self.failed.0.try_send(poisoned.into());
     }
 }
 

@@ -58,6 +58,18 @@ impl NodeHandle {
         self.driver.upgrade().map_or(Some("the node has stopped".to_owned()), |driver| driver.why_unready())
     }
 
+    /// Whether the node still has its data directory.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.driver.upgrade().is_some_and(|driver| driver.is_running())
+    }
+
+    /// The addresses of some other members, and the node's own. `None` while it has no cluster.
+    #[must_use]
+    pub fn member_addresses(&self) -> Option<(Vec<SocketAddr>, Vec<SocketAddr>)> {
+        self.driver.upgrade()?.member_addresses()
+    }
+
     /// The node's metrics for Prometheus.
     #[must_use]
     pub fn metrics(&self) -> Vec<MetricFamily> {
@@ -92,7 +104,7 @@ impl NodeHandle {
         let may_trust_less = credentials.may_trust_less_than(&endpoint.credentials());
         endpoint.set_credentials(credentials)?;
         if may_trust_less {
-            let links = driver.clients().into_iter().chain(driver.peers().senders());
+            let links = driver.clients().into_iter().chain(driver.peers().open_links().senders());
             for link in links.filter(|link| !link.is_trusted_by(credentials)) {
                 // Do not use `CloseCode::FORBIDDEN`: the other side may have a new certificate by now, and
                 // should redial.

@@ -11,16 +11,18 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use starling_core::wire::gossip::ADDRESSES_MAX;
 use starling_protocol::input::Input;
 use starling_transport::address::{NODE_PORT, complete};
+use starling_transport::runtime::within;
 
 use super::config::ConfigError;
 use super::driver::Driver;
-use super::machine;
+use super::{addresses, machine};
 
 /// The lookup interval while a name is unresolved or a node is unreachable.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -95,6 +97,8 @@ pub struct HostNames {
     listen: Option<SocketAddr>,
     /// The machine's last known addresses, if the node advertises those.
     machine: Option<Vec<IpAddr>>,
+    /// Where other nodes see this one. It advertises those only next to its machine's.
+    observed: Vec<SocketAddr>,
 }
 
 impl HostNames {
@@ -123,7 +127,7 @@ impl HostNames {
         }
         let machine = (listen.ip().is_unspecified() && advertise.is_empty())
             .then(|| machine::addresses(listen.is_ipv6()));
-        Ok(HostNames { resolver, seeds, advertise, listen: Some(listen), machine })
+        Ok(HostNames { resolver, seeds, advertise, listen: Some(listen), machine, observed: Vec::new() })
     }
 
     /// Whether the node advertises its machine's addresses.
@@ -139,10 +143,8 @@ impl HostNames {
     /// The addresses to give to other nodes: the advertised ones, or else the listen address or the machine's.
     pub(super) fn own_addresses(&self) -> Vec<SocketAddr> {
         let port = self.listen.map_or(0, |listen| listen.port());
-        match self.machine.as_deref() {
-            Some([]) => return vec![(Ipv4Addr::LOCALHOST, port).into()],
-            Some(ips) => return distinct(ips.iter().map(|ip| SocketAddr::new(*ip, port))),
-            None => {}
+        if let Some(machine) = &self.machine {
+            return addresses::choose(machine, port, &self.observed).0;
         }
         let with_port = |address: &SocketAddr| {
             SocketAddr::new(address.ip(), if address.port() == 0 { port } else { address.port() })
@@ -178,14 +180,11 @@ impl HostNames {
     /// logged once.
     fn refresh(&mut self) {
         let Some(listen) = self.listen else { return };
-        let found = self.machine.as_ref().map(|_| machine::addresses(listen.is_ipv6()));
         // A machine that is offline keeps its addresses, because it will probably get them back.
-        if found != self.machine && found.as_ref().is_some_and(|found| !found.is_empty()) {
-            self.machine = found;
-            tracing::info!(
-                "this machine's addresses changed; advertising {}",
-                join_addresses(&self.own_addresses())
-            );
+        if let Some(known) = &mut self.machine {
+            *known = Some(machine::addresses(listen.is_ipv6()))
+                .filter(|found| !found.is_empty())
+                .unwrap_or(known.clone());
         }
         let all = self.seeds.iter_mut().chain(&mut self.advertise);
         let changes: BTreeSet<LookupChange> =
@@ -195,6 +194,23 @@ impl HostNames {
                 LookupChange::AddressesChanged(what) => tracing::info!("{what}"),
                 LookupChange::LookupFailed(what) => tracing::warn!("{what}"),
             }
+        }
+    }
+
+    fn log_own_addresses(&self) {
+        let own = self.own_addresses();
+        let left_out = match (&self.machine, self.listen) {
+            (Some(machine), Some(listen)) => addresses::choose(machine, listen.port(), &self.observed).1,
+            _ => own.get(ADDRESSES_MAX..).unwrap_or_default().to_vec(),
+        };
+        if self.machine.is_some() {
+            tracing::info!("advertising {}", join_addresses(&own));
+        }
+        if !left_out.is_empty() {
+            let left_out = join_addresses(&left_out);
+            tracing::warn!(
+                "a node has at most {ADDRESSES_MAX} addresses, so it does not advertise {left_out}; --advertise chooses them"
+            );
         }
     }
 
@@ -211,8 +227,7 @@ impl HostNames {
             Some([]) => tracing::warn!(
                 "this machine has no network address yet, so no other machine can reach the node"
             ),
-            Some(_) => tracing::info!("advertising {}", join_addresses(&self.own_addresses())),
-            None => {}
+            _ => self.log_own_addresses(),
         }
         let is_local = |address: &SocketAddr| address.ip().is_loopback();
         let Some(listen) = self.listen.filter(is_local) else { return };
@@ -288,8 +303,16 @@ pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
     }
     let (started, mut looked_up) = (Instant::now(), Instant::now());
     loop {
-        async_io::Timer::after(LOOKUP_INTERVAL).await;
         let Some(strong) = driver.upgrade() else { return };
+        let observed = strong.peers().observed();
+        let changed = Some(observed.changed()).filter(|_| observed.addresses() == names.observed);
+        drop(strong);
+        if let Some(changed) = changed {
+            within(LOOKUP_INTERVAL, changed).await;
+        }
+        let Some(strong) = driver.upgrade() else { return };
+        let before = names.own_addresses();
+        names.observed = strong.peers().observed().addresses();
         let has_problem = names.has_unresolved_name() || strong.peers().has_recent_dial_failure();
         drop(strong);
         if !names.follows_machine() && !is_lookup_due(started.elapsed(), looked_up.elapsed(), has_problem) {
@@ -303,6 +326,9 @@ pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
         })
         .await;
         let Some(strong) = driver.upgrade() else { return };
+        if names.own_addresses() != before {
+            names.log_own_addresses();
+        }
         strong.handle([Input::Addresses { own: names.own_addresses(), seeds: names.seed_addresses() }]);
     }
 }

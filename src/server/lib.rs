@@ -37,7 +37,9 @@ use starling_transport::identity::Identity;
 use starling_transport::tls::Protocol;
 use thiserror::Error;
 
+pub mod access;
 mod activity;
+pub mod addresses;
 mod client_faults;
 mod clock;
 pub mod cluster_name;
@@ -45,18 +47,21 @@ pub mod config;
 mod dialling;
 mod driver;
 mod handle;
-mod history_check;
 pub mod host_names;
 mod lab_tap;
 pub mod machine;
 mod metrics;
+mod open_links;
+mod opening;
 mod peer_frames;
 mod peers;
 mod process_status;
+mod relay;
 mod reset_secret;
 mod self_checks;
 mod sessions;
 pub mod signals;
+mod upkeep;
 mod version;
 mod waiting_inputs;
 
@@ -202,6 +207,12 @@ pub enum RunError {
         /// Whether it handed over all of its data.
         has_handed_over: bool,
     },
+    /// The other peers refuse this one's key.
+    #[error(
+        "this peer is no longer in the cluster: its key has been revoked. To use this machine again, move the data \
+         directory aside and run `starling invite` on a peer"
+    )]
+    Revoked,
     /// The UDP socket failed permanently.
     #[error("the node's UDP socket has failed; see the log for the cause")]
     SocketFailed,
@@ -229,7 +240,13 @@ impl RunError {
     /// another process.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
-        matches!(self, RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::Retired { .. })
+        matches!(
+            self,
+            RunError::Fenced { .. }
+                | RunError::StaleDirectory { .. }
+                | RunError::Retired { .. }
+                | RunError::Revoked
+        )
     }
 
     /// Whether the data is lost or untrusted. The node can then be rebuilt from the other replicas.
@@ -346,12 +363,14 @@ pub async fn run(
         }
     };
     tracing::info!(%name, id = %node.id(), %address, data = %data.display(), "starting");
-    let driver = Driver::new(node, disk, outputs, Peers::new(endpoint.clone(), clock), clock);
+    let access = credentials.access().map(|shared| access::Access::new(shared.clone(), data.clone()));
+    let driver = Driver::new(node, disk, outputs, Peers::new(endpoint.clone(), clock), access, clock);
     async_std::task::spawn(Driver::run_timer(Arc::downgrade(&driver)));
     async_std::task::spawn(Driver::run_reply_budget(Arc::downgrade(&driver)));
     async_std::task::spawn(Driver::run_disk(Arc::downgrade(&driver), disk_wakeups));
     async_std::task::spawn(Driver::run_disk_health(Arc::downgrade(&driver)));
     async_std::task::spawn(host_names::keep_resolved(Arc::downgrade(&driver), names));
+    async_std::task::spawn(upkeep::run(Arc::downgrade(&driver)));
     async_std::task::spawn(self_checks::run(Arc::downgrade(&driver), address));
 
     let (stop, stop_asked) = bounded(1);
@@ -386,7 +405,7 @@ pub async fn run(
         future::or(observer.drain(), next_stop_request()).await;
     }
     let superseded = match &outcome {
-        Err(RunError::Retired { .. }) => Some("the node has left the cluster"),
+        Err(RunError::Retired { .. } | RunError::Revoked) => Some("the node has left the cluster"),
         Err(RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::NameTaken { .. }) => {
             Some("another process or member has this node's identity")
         }

@@ -1,65 +1,102 @@
-//! Compares [run histories](starling_core::wire::run_history) with a peer before a new link is used.
+//! What two nodes check after their hellos, before they use a new link: first their
+//! [run histories](starling_core::wire::run_history), and then their access lists. A peer that has slept therefore learns
+//! of removals before it gets any other message, and a forked copy of the cluster cannot change the list.
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future;
 use starling_core::codec;
 use starling_core::wire::gossip::{Body, Gossip};
+use starling_core::wire::link::{Authentication, LinkMessage};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::run_history::{HistoryCheck, RunHistory};
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
+use starling_transport::runtime::within;
 
+use super::access::Access;
 use super::dialling::HELLO_TIMEOUT;
 use super::driver::Driver;
+use super::open_links::{Registration, send};
 
 /// A refused link stays open for this long, so that the peer gets this node's history and reaches its own verdict.
 const CLOSE_AFTER: Duration = Duration::from_millis(500);
 
-/// Returns whether the link may be used; if not, it has been closed. `frames` are those that followed the peer's
-/// hello, and any that arrive meanwhile are appended.
-pub(super) async fn passes(
+/// Returns `None` if the link must not be used, and has been closed. `frames` are those that followed the peer's hello,
+/// and any that arrive meanwhile are appended.
+pub(super) async fn check(
     driver: &Weak<Driver>,
-    peer: &Hello,
+    [own, peer]: [&Hello; 2],
     (sender, receiver): (&LinkSender, &mut LinkReceiver),
     frames: &mut Vec<Bytes>,
-) -> bool {
-    let Some(own) = driver.upgrade().and_then(|driver| driver.run_history(peer.node)) else { return false };
-    let _ = sender.push(|out| codec::encode_into(&PeerMessage::RunHistory(own.clone()), out));
-    let timed_out = async {
-        async_io::Timer::after(HELLO_TIMEOUT).await;
-        Err("timed out waiting for the run history".to_owned())
+) -> Option<Registration> {
+    let (history, ours) = driver
+        .upgrade()
+        .and_then(|driver| Some((driver.run_history(peer.node)?, Access::authentication(driver.access()))))?;
+    let _ = sender.push(|out| codec::encode_into(&PeerMessage::RunHistory(history.clone()), out));
+    send(sender, LinkMessage::Authenticates(ours));
+    let PeerMessage::RunHistory(their_history) = receive((sender, receiver), frames, 0).await? else {
+        return unexpected(sender);
     };
+    if !is_consistent(driver, peer, sender, &history, &their_history).await {
+        return None;
+    }
+    let PeerMessage::Link(LinkMessage::Authenticates(theirs)) =
+        receive((sender, receiver), frames, 1).await?
+    else {
+        return unexpected(sender);
+    };
+
+    // The link is registered first, so that it misses no later change of the list.
+    let common =
+        if let (true, Authentication::List(hash)) = (ours == theirs, ours) { Some(hash) } else { None };
+    let strong = driver.upgrade()?;
+    let (links, access) = (strong.peers().open_links(), strong.access());
+    let registration = links.register(sender, peer.node, theirs, common, access);
+    let Some(access) = access else { return Some(registration) };
+    if matches!(theirs, Authentication::List(_)) && ours != theirs {
+        let PeerMessage::Link(LinkMessage::List(list)) = receive((sender, receiver), frames, 2).await? else {
+            return unexpected(sender);
+        };
+        // The key may have been revoked since the handshake.
+        access.close_unless_listed(sender).then_some(())?;
+        access.merge(&strong, *list).await;
+    }
+    access.add_nodes(&strong, sender, [own.node, peer.node]).await;
+    access.close_unless_listed(sender).then_some(registration)
+}
+
+/// If the histories are not consistent, closes the link.
+async fn is_consistent(
+    driver: &Weak<Driver>,
+    peer: &Hello,
+    sender: &LinkSender,
+    own: &RunHistory,
+    theirs: &RunHistory,
+) -> bool {
     let name = &peer.name;
-    let (code, reason) = match future::or(receive(receiver, frames), timed_out).await {
-        Ok(theirs) => match own.check(&theirs) {
-            HistoryCheck::Consistent => return true,
-            HistoryCheck::Stale(proof) => {
-                let denial = Body::Known { nonce: own.now.nonce, boot_record: Some(proof) };
-                if let Some(driver) = driver.upgrade() {
-                    driver.handle_peer_messages(
-                        peer.node,
-                        [PeerMessage::Gossip(Gossip::new(peer.cluster, denial))],
-                    );
-                }
-                (CloseCode::FORBIDDEN, format!("{name} remembers a later state of this node"))
+    let (code, reason) = match own.check(theirs) {
+        HistoryCheck::Consistent => return true,
+        HistoryCheck::Stale(proof) => {
+            let denial = Body::Known { nonce: own.now.nonce, boot_record: Some(proof) };
+            if let Some(driver) = driver.upgrade() {
+                driver.handle_peer_messages(
+                    peer.node,
+                    [PeerMessage::Gossip(Gossip::new(peer.cluster, denial))],
+                );
             }
-            HistoryCheck::PeerIsStale => {
-                (CloseCode::FORBIDDEN, format!("{name} runs from an old copy of its data directory"))
-            }
-            HistoryCheck::Forked => (
-                CloseCode::WRONG_CLUSTER,
-                format!(
-                    "the cluster has forked: either {name} or this node belongs to a copy of the cluster that has run \
-                     separately. Stop the copy, and use `starling backup` and `starling restore` to make one"
-                ),
-            ),
-        },
-        Err(reason) => {
-            sender.close(CloseCode::TOO_SLOW, &reason);
-            return false;
+            (CloseCode::FORBIDDEN, format!("{name} remembers a later state of this node"))
         }
+        HistoryCheck::PeerIsStale => {
+            (CloseCode::FORBIDDEN, format!("{name} runs from an old copy of its data directory"))
+        }
+        HistoryCheck::Forked => (
+            CloseCode::WRONG_CLUSTER,
+            format!(
+                "the cluster has forked: either {name} or this node belongs to a copy of the cluster that has run \
+                     separately. Stop the copy, and use `starling backup` and `starling restore` to make one"
+            ),
+        ),
     };
     if let Some(driver) = driver.upgrade() {
         driver.peers().log_refusal(sender.remote_address(), &reason);
@@ -69,13 +106,22 @@ pub(super) async fn passes(
     false
 }
 
-/// Waits for the peer's history, which is the first frame after its hello.
-async fn receive(receiver: &mut LinkReceiver, frames: &mut Vec<Bytes>) -> Result<RunHistory, String> {
-    if frames.is_empty() {
-        receiver.next_batch(frames).await.map_err(|error| error.to_string())?;
+/// Waits for the message with this index after the hello, and leaves it in `frames`. Closes the link on failure.
+async fn receive(
+    (sender, receiver): (&LinkSender, &mut LinkReceiver),
+    frames: &mut Vec<Bytes>,
+    index: usize,
+) -> Option<PeerMessage> {
+    while frames.len() <= index {
+        if !matches!(within(HELLO_TIMEOUT, receiver.next_batch(frames)).await, Some(Ok(()))) {
+            sender.close(CloseCode::TOO_SLOW, "timed out waiting for the link's first messages");
+            return None;
+        }
     }
-    match frames.first().map(|frame| codec::decode_message(frame)) {
-        Some(Ok(PeerMessage::RunHistory(history))) => Ok(history),
-        _ => Err("the second message was not a valid run history".to_owned()),
-    }
+    codec::decode_message(&frames[index]).map_or_else(|_| unexpected(sender), Some)
+}
+
+fn unexpected<T>(sender: &LinkSender) -> Option<T> {
+    sender.close(CloseCode::VIOLATION, "the link began with an unexpected message");
+    None
 }

@@ -16,10 +16,13 @@ use starling_protocol::output::Destination;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
+use super::addresses::Observed;
 use super::clock::Clock;
 use super::dialling::{self, DialFailure, Dialled, exchange_hellos, is_same_node};
 use super::driver::Driver;
-use super::{history_check, peer_frames};
+use super::open_links::{OpenLinks, Registration};
+use super::relay::Relays;
+use super::{opening, peer_frames};
 
 /// Limits on the number and total size of the messages queued while a connection is being opened. Further
 /// messages are dropped, which the protocol tolerates.
@@ -77,12 +80,15 @@ pub(super) struct Peers {
     clock: Clock,
     driver: OnceLock<Weak<Driver>>,
     table: Arc<Mutex<ConnectionTable>>,
+    open_links: OpenLinks,
+    observed: Observed,
+    relays: Arc<Relays>,
 }
 
 #[derive(Default)]
 struct ConnectionTable {
     links: BTreeMap<NodeId, PeerLink>,
-    pending_connections: BTreeMap<SocketAddr, PendingConnection>,
+    pending_connections: BTreeMap<Target, PendingConnection>,
     /// The node that last answered at each address.
     node_at_address: BTreeMap<SocketAddr, NodeId>,
     /// The Starling version that each node reported on its latest link.
@@ -113,11 +119,18 @@ struct PeerLink {
     serial: u64,
 }
 
-/// The messages queued for a connection that is not open yet, and its dialling state. A node with several
-/// addresses is listed under the first address that is tried.
+/// What is being dialled. Machines on different networks may share private addresses, so a node is not identified by one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Node(NodeId),
+    /// Whichever node answers there.
+    Address(SocketAddr),
+}
+
+/// The messages queued for a connection that is not open yet, and its dialling state.
 #[derive(Default)]
 struct PendingConnection {
-    messages: Vec<PendingMessage>,
+    messages: Vec<Vec<u8>>,
     is_dialling: bool,
     /// No attempt begins before this time.
     redial_at: Moment,
@@ -127,16 +140,17 @@ struct PendingConnection {
     problem: String,
 }
 
-/// An encoded message and its destination. If `to` is `None`, the message is for
-/// whichever node answers at the address.
-struct PendingMessage {
-    to: Option<NodeId>,
-    message: Vec<u8>,
-}
-
 impl Peers {
     pub(super) fn new(endpoint: Endpoint, clock: Clock) -> Peers {
-        Peers { endpoint, clock, driver: OnceLock::new(), table: Arc::default() }
+        Peers {
+            endpoint,
+            clock,
+            driver: OnceLock::new(),
+            table: Arc::default(),
+            open_links: OpenLinks::default(),
+            observed: Observed::default(),
+            relays: Arc::default(),
+        }
     }
 
     /// Sets the driver, which handles the messages of peers. Called once.
@@ -157,6 +171,22 @@ impl Peers {
     /// The links to all nodes.
     pub(super) fn senders(&self) -> Vec<LinkSender> {
         self.lock().links.values().map(|link| link.sender.clone()).collect()
+    }
+
+    pub(super) fn link_to(&self, node: NodeId) -> Option<LinkSender> {
+        self.lock().links.get(&node).map(|link| link.sender.clone())
+    }
+
+    pub(super) fn open_links(&self) -> &OpenLinks {
+        &self.open_links
+    }
+
+    pub(super) fn observed(&self) -> &Observed {
+        &self.observed
+    }
+
+    pub(super) fn relays(&self) -> &Arc<Relays> {
+        &self.relays
     }
 
     /// QUIC's smoothed round trip on each link.
@@ -237,9 +267,9 @@ impl Peers {
         addresses.retain(|address| to.is_none_or(|to| !table.is_used_by_another_node(*address, to)));
         let Some(&first) = addresses.first() else { return };
         let Some(driver) = self.driver.get() else { return };
-        let pending = must_enqueue.then(|| PendingMessage { to, message: codec::encode(message) });
-        if table.enqueue_or_dial(first, now, pending) {
-            async_std::task::spawn(dial_and_serve(driver.clone(), addresses, to));
+        let target = to.map_or(Target::Address(first), Target::Node);
+        if table.enqueue_or_dial(target, now, must_enqueue.then(|| codec::encode(message))) {
+            async_std::task::spawn(dial_and_serve(driver.clone(), addresses, target));
         }
     }
 
@@ -252,14 +282,13 @@ impl Peers {
                 sender.close(CloseCode::DONE, "the node connected to itself");
             }
             Ok((hello, mut early_frames)) => {
-                if !history_check::passes(&driver, &hello, (&sender, &mut receiver), &mut early_frames).await
-                {
-                    return;
-                }
+                let checked =
+                    opening::check(&driver, [&own, &hello], (&sender, &mut receiver), &mut early_frames);
+                let Some(registration) = checked.await else { return };
                 let Some(strong) = driver.upgrade() else { return };
                 let peer_link = strong.peers().register(&own, &hello, hello.node, &sender);
                 drop(strong);
-                serve(&driver, hello.node, peer_link, receiver, early_frames).await;
+                serve(&driver, hello.node, (peer_link, registration), receiver, early_frames).await;
             }
             // Do not log this as a refusal. The other side closed the link because it is using another link,
             // or because it noticed that it had dialled itself. If the link was reset instead, the other
@@ -388,18 +417,17 @@ impl ConnectionTable {
             })
     }
 
-    /// Queues a message for the connection to an address. Returns whether the caller must dial now.
-    fn enqueue_or_dial(&mut self, address: SocketAddr, now: Moment, message: Option<PendingMessage>) -> bool {
+    /// Queues a message for a connection. Returns whether the caller must dial now.
+    fn enqueue_or_dial(&mut self, target: Target, now: Moment, message: Option<Vec<u8>>) -> bool {
         if self.pending_connections.len() >= ADDRESSES_MAX {
             self.pending_connections.retain(|_, pending| pending.is_dialling || now < pending.redial_at);
         }
-        let pending = self.pending_connections.entry(address).or_default();
+        let pending = self.pending_connections.entry(target).or_default();
         let starts_dial = !pending.is_dialling && now >= pending.redial_at;
         if let Some(message) = message
             && (starts_dial || pending.is_dialling)
             && pending.messages.len() < PENDING_MESSAGES_MAX
-            && pending.messages.iter().map(|pending| pending.message.len()).sum::<usize>()
-                < PENDING_MESSAGE_BYTES_MAX
+            && pending.messages.iter().map(Vec::len).sum::<usize>() < PENDING_MESSAGE_BYTES_MAX
         {
             pending.messages.push(message);
         }
@@ -416,13 +444,13 @@ impl ConnectionTable {
     }
 
     /// Removes the pending connection after a successful dial, and returns its queued messages.
-    fn take_pending(&mut self, first: SocketAddr) -> Vec<PendingMessage> {
-        self.pending_connections.remove(&first).map(|pending| pending.messages).unwrap_or_default()
+    fn take_pending(&mut self, target: Target) -> Vec<Vec<u8>> {
+        self.pending_connections.remove(&target).map(|pending| pending.messages).unwrap_or_default()
     }
 
     /// Records a failed dial: drops the queued messages and sets the backoff.
-    fn dial_failed(&mut self, address: SocketAddr, now: Moment) -> &mut PendingConnection {
-        let pending = self.pending_connections.entry(address).or_default();
+    fn dial_failed(&mut self, target: Target, now: Moment) -> &mut PendingConnection {
+        let pending = self.pending_connections.entry(target).or_default();
         pending.is_dialling = false;
         pending.messages.clear();
         pending.pause = (pending.pause * 2).clamp(REDIAL_PAUSE_MIN, REDIAL_PAUSE_MAX);
@@ -458,7 +486,8 @@ impl PeerLink {
 
 /// Dials a node at its addresses, or any node at the address of a seed. Sends the queued messages and serves
 /// the link until it ends.
-async fn dial_and_serve(driver: Weak<Driver>, addresses: Vec<SocketAddr>, wanted: Option<NodeId>) {
+async fn dial_and_serve(driver: Weak<Driver>, addresses: Vec<SocketAddr>, target: Target) {
+    let wanted = if let Target::Node(node) = target { Some(node) } else { None };
     let Some(&first) = addresses.first() else { return };
     let Some(strong) = driver.upgrade() else { return };
     let endpoint = strong.peers().endpoint.clone();
@@ -474,14 +503,19 @@ async fn dial_and_serve(driver: Weak<Driver>, addresses: Vec<SocketAddr>, wanted
         None => Err(vec![DialFailure::Unreachable("this node has not started yet".to_owned())]),
     };
     let failures = match result {
-        Ok(dialled) => return start_link(driver, Some(first), dialled).await,
+        Ok(dialled) => return start_link(driver, Some(target), dialled).await,
         Err(failures) => failures,
     };
     let Some(strong) = driver.upgrade() else { return };
     let peers = strong.peers();
+    if let Some(access) =
+        strong.access().filter(|_| failures.iter().any(|failure| matches!(failure, DialFailure::Revoked(_))))
+    {
+        access.on_refused();
+    }
     let problem = failures.iter().filter_map(DialFailure::problem).collect::<Vec<_>>().join("; ");
     let mut table = peers.lock();
-    let pending = table.dial_failed(first, peers.clock.now().monotonic);
+    let pending = table.dial_failed(target, peers.clock.now().monotonic);
     // Log once rather than on every attempt, since an outage may last a long time.
     if !problem.is_empty() && pending.problem != problem {
         tracing::warn!(address = %first, "cannot reach a peer, and will keep trying: {problem}");
@@ -494,48 +528,49 @@ pub(super) fn serve_other_node(driver: &Weak<Driver>, dialled: Dialled) {
     async_std::task::spawn(start_link(driver.clone(), None, dialled));
 }
 
-/// Registers a dialled link, sends the queued messages, and serves the link until it ends. `first` is the
-/// address under which the messages are queued; `None` if there are none.
-async fn start_link(driver: Weak<Driver>, first: Option<SocketAddr>, dialled: Dialled) {
+/// Registers a dialled link, sends the queued messages, and serves the link until it ends. `target` is
+/// `None` if no messages are queued.
+async fn start_link(driver: Weak<Driver>, target: Option<Target>, dialled: Dialled) {
     let Dialled { address, own, hello, sender, mut receiver, mut early_frames } = dialled;
-    let passes = history_check::passes(&driver, &hello, (&sender, &mut receiver), &mut early_frames).await;
+    let checked = opening::check(&driver, [&own, &hello], (&sender, &mut receiver), &mut early_frames).await;
     let Some(strong) = driver.upgrade() else { return };
     let peers = strong.peers();
-    if !passes {
-        return first
+    let Some(registration) = checked else {
+        return target
             .into_iter()
-            .for_each(|first| _ = peers.lock().dial_failed(first, peers.clock.now().monotonic));
-    }
+            .for_each(|target| _ = peers.lock().dial_failed(target, peers.clock.now().monotonic));
+    };
     let messages = {
         let mut table = peers.lock();
         table.set_node_at_address(address, hello.node);
-        first.map_or_else(Vec::new, |first| table.take_pending(first))
+        target.map_or_else(Vec::new, |target| table.take_pending(target))
     };
     let peer_link = peers.register(&own, &hello, own.node, &sender);
-    for pending in messages.into_iter().filter(|pending| pending.to.is_none_or(|to| to == hello.node)) {
-        let _ = sender.push(|out| out.extend_from_slice(&pending.message));
+    for message in messages {
+        let _ = sender.push(|out| out.extend_from_slice(&message));
     }
     drop(strong);
-    serve(&driver, hello.node, peer_link, receiver, early_frames).await;
+    serve(&driver, hello.node, (peer_link, registration), receiver, early_frames).await;
 }
 
 /// Passes a peer's messages to the driver until the link ends.
 async fn serve(
     driver: &Weak<Driver>,
     peer: NodeId,
-    peer_link: PeerLink,
+    (peer_link, registration): (PeerLink, Registration),
     mut receiver: LinkReceiver,
     mut early_frames: Vec<Bytes>,
 ) {
     if let Some(driver) = driver.upgrade() {
-        peer_frames::handle(&driver, peer, &mut early_frames);
+        peer_frames::handle(&driver, peer, (&peer_link.sender, &registration), &mut early_frames);
+        driver.upkeep_due().notify(1);
     }
     let bulk = receiver.bulk();
-    let main_stream = read_stream(driver, peer, &peer_link, &mut receiver);
+    let main_stream = read_stream(driver, peer, (&peer_link, &registration), &mut receiver);
     let bulk_stream = async {
         let Ok(mut receiver) = bulk.await else { return future::pending().await };
         // When the bulk stream ends, the rest of the link stays open.
-        let _ = read_stream(driver, peer, &peer_link, &mut receiver).await;
+        let _ = read_stream(driver, peer, (&peer_link, &registration), &mut receiver).await;
         future::pending().await
     };
     let Some(error) = future::or(main_stream, bulk_stream).await else { return };
@@ -552,7 +587,7 @@ async fn serve(
 async fn read_stream(
     driver: &Weak<Driver>,
     peer: NodeId,
-    peer_link: &PeerLink,
+    (peer_link, registration): (&PeerLink, &Registration),
     receiver: &mut LinkReceiver,
 ) -> Option<LinkError> {
     let mut frames = Vec::new();
@@ -579,7 +614,7 @@ async fn read_stream(
             notified_at = Some(now);
             let _ = peer_link.sender.push(|out| codec::encode_into(&message, out));
         }
-        peer_frames::handle(&driver, peer, &mut frames);
+        peer_frames::handle(&driver, peer, (&peer_link.sender, registration), &mut frames);
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_std::channel::Sender;
 use starling_core::codec;
+use starling_core::wire::access::AccessRequest;
 use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFaultSource, ClientFrame, Code,
     Direction, Problem, Request,
@@ -20,6 +21,7 @@ use starling_transport::validity::Lifetime;
 
 use super::client_faults::{self, ClientFaults};
 use super::driver::Driver;
+use super::{access, relay};
 
 const EXPIRED: &str = "the client certificate or its CA has expired, or it was revoked: issue a new certificate with `starling cert client`";
 
@@ -64,10 +66,19 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
     let identity = link.identity().clone();
     let role = identity.role();
     let (sender, mut receiver) = (link.sender, link.receiver);
-    let (Some(strong), Some(scope)) = (driver.upgrade(), sender.peer_scope()) else { return };
+    let (Some(strong), Some(certificate)) = (driver.upgrade(), sender.peer_certificate()) else { return };
+    let scope = match strong.peers().endpoint().credentials().list() {
+        Some(list) => {
+            list.admit(&certificate).ok().filter(|(listed, _)| *listed == identity).map(|(_, scope)| scope)
+        }
+        None => certificate.scope(),
+    };
+    let Some(scope) = scope else { return sender.close(CloseCode::DONE, "the access list has changed") };
     let kind = if identity.is_node() { "node " } else { "" };
     let meter = Meter::named(format!("{kind}{}@{}", identity.name(), sender.remote_address().ip()));
     let session = strong.open_session(sender.clone(), Arc::clone(&meter));
+    // From here on, a change of the list closes the session. This covers one that came just before.
+    strong.access().into_iter().for_each(|access| _ = access.close_unless_listed(&sender));
     let mut expiry = CertificateExpiry::of(&sender, &identity, strong.peers().endpoint());
     drop(strong);
     let mut frames = Vec::new();
@@ -104,6 +115,12 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 }
                 (_, Request::Activity(request)) => {
                     Answer::Activity(Box::new(driver.activity(request, role == Role::Admin).await))
+                }
+                (_, Request::Access(request)) => access::handle(&driver, &sender, *request).await,
+                (_, Request::Relay(relay)) => {
+                    let (answered, sender) = (relay::ask(&driver, relay), sender.clone());
+                    async_std::task::spawn(async move { answer(&sender, id, answered.await) });
+                    continue;
                 }
                 (_, Request::Releases) => Answer::Releases(driver.releases()),
                 (_, Request::Settings) => Answer::Settings(driver.settings()),
@@ -151,7 +168,11 @@ fn required_role(request: &Request) -> Role {
         | Request::ListKeys(_) => Role::Reader,
         Request::Write(_) | Request::Insert(_) => Role::Writer,
         Request::Ring(request) if request.is_question() => Role::Reader,
-        Request::Ring(_) | Request::Admin(_) | Request::SetClientFaults(_) => Role::Admin,
+        Request::Access(request) if **request == AccessRequest::Show => Role::Reader,
+        Request::Relay(relay) => required_role(&relay.question.clone().into()),
+        Request::Ring(_) | Request::Access(_) | Request::Admin(_) | Request::SetClientFaults(_) => {
+            Role::Admin
+        }
     }
 }
 
@@ -172,6 +193,8 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
         | Request::Activity(_)
         | Request::Settings
         | Request::Ring(_)
+        | Request::Access(_)
+        | Request::Relay(_)
         | Request::SetClientFaults(_)
         | Request::Admin(_) => true,
     }

@@ -154,6 +154,8 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
         | Request::PollChanges(_)
         | Request::SetClientFaults(_)
         | Request::Activity(_)
+        | Request::Access(_)
+        | Request::Relay(_)
         | Request::Settings => None,
     }
 }
@@ -185,6 +187,7 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Hello(_) | PeerMessage::RunHistory(_) => "hello".to_owned(),
         PeerMessage::SlowDisk => "slow disk".to_owned(),
+        PeerMessage::Link(_) => "link".to_owned(),
         PeerMessage::Replicate { request, key, record, .. } => {
             format!("replicate{} {} {}", number(*request), show_key(key), show_record(record))
         }

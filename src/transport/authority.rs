@@ -5,6 +5,7 @@
 //! only its own certificate. For single-machine use there is a *development CA*, which lives in the user's
 //! configuration directory and is created by the first process that needs it.
 
+pub mod cluster_ca;
 mod renewal;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use std::path::{Path, PathBuf};
 use etcetera::BaseStrategy;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    KeyPair, KeyUsagePurpose, SanType,
 };
 use rustls::pki_types::UnixTime;
 use thiserror::Error;
@@ -122,7 +123,7 @@ pub struct CredentialPaths {
 impl Authority {
     /// Creates a new CA. `name` is only for display: two CAs with the same name are still distinct.
     pub fn create(name: &str) -> Result<Authority, AuthorityError> {
-        let mut params = params(&format!("{name} {:016x}", random_number()?), AUTHORITY_DAYS);
+        let mut params = params(&format!("{name} {:016x}", random_number()?), AUTHORITY_DAYS)?;
         // The CA signs only nodes and clients, so forbid intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -302,22 +303,30 @@ impl Authority {
         self.issue(&Identity::client(role, name)?, scope, &[])
     }
 
+    /// Issues a node certificate for a key that the node already has. It is valid from the start of the CA's validity,
+    /// so that a clock that is ahead cannot shut the node out.
+    #[doc(hidden)]
+    pub fn certify_node(&self, key: String, node: &Identity) -> Result<Issued, AuthorityError> {
+        let mut params = self.params(node, &Scope::default(), &self.hosts)?;
+        params.not_before =
+            OffsetDateTime::from_unix_timestamp(self.validity.begin).map_err(|_| rcgen::Error::Time)?;
+        let chain = params.signed_by(&KeyPair::from_pem(&key)?, &self.issuer)?.pem();
+        Ok(Issued { ca: self.certificate.clone(), chain, key })
+    }
+
     fn issue(&self, identity: &Identity, scope: &Scope, hosts: &[String]) -> Result<Issued, AuthorityError> {
         let key = KeyPair::generate()?;
-        let chain = self.certify(&key, identity, scope, hosts)?;
+        let chain = self.params(identity, scope, hosts)?.signed_by(&key, &self.issuer)?.pem();
         Ok(Issued { ca: self.certificate.clone(), chain, key: key.serialize_pem() })
     }
 
-    /// Signs a certificate for a public key, and returns it as PEM.
-    pub(crate) fn certify(
+    fn params(
         &self,
-        key: &impl PublicKeyData,
         identity: &Identity,
         scope: &Scope,
         hosts: &[String],
-    ) -> Result<String, AuthorityError> {
-        // A common name holds 64 bytes, which is also our limit for names. The full identity goes in the URI.
-        let mut params = params(identity.name(), self.issued_days);
+    ) -> Result<CertificateParams, AuthorityError> {
+        let mut params = leaf_params(identity, scope, hosts, self.issued_days)?;
         let end = OffsetDateTime::from_unix_timestamp(self.validity.end).map_err(|_| rcgen::Error::Time)?;
         params.not_after = params.not_after.min(end);
         let revoked = self.revoked.get(&identity.uri());
@@ -327,18 +336,7 @@ impl Authority {
         {
             params.not_before = params.not_before.max(after);
         }
-        let uri = if scope.is_limited() { format!("{}/{scope}", identity.uri()) } else { identity.uri() };
-        parse_scoped(&uri)?;
-        params.subject_alt_names.push(SanType::URI(uri.try_into()?));
-        if identity.is_node() {
-            params.subject_alt_names.push(SanType::DnsName(NODE_SERVER_NAME.try_into()?));
-            params.subject_alt_names.extend(CertificateParams::new(hosts)?.subject_alt_names);
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        }
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
-        params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(key, &self.issuer)?.pem())
+        Ok(params)
     }
 }
 
@@ -380,6 +378,18 @@ pub fn with_local_hosts(addresses: impl IntoIterator<Item = IpAddr>) -> Vec<Stri
     ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().chain(addresses).collect()
 }
 
+/// Where a peer keeps its data unless it is given a directory: `data` in `$STARLING_CONFIG_DIR`, or else
+/// `starling/peer` in `$XDG_DATA_HOME` or `~/.local/share`.
+pub fn peer_directory() -> Result<PathBuf, AuthorityError> {
+    match std::env::var_os(CONFIG_DIR_VARIABLE) {
+        Some(dir) if !dir.is_empty() => Ok(Path::new(&dir).join("data")),
+        _ => Ok(etcetera::choose_base_strategy()
+            .map_err(|_| AuthorityError::NoHome)?
+            .data_dir()
+            .join("starling/peer")),
+    }
+}
+
 /// The development CA's directory: `authority` in the [configuration directory](config_directory).
 pub fn development_directory() -> Result<PathBuf, AuthorityError> {
     Ok(config_directory()?.join("authority"))
@@ -398,14 +408,38 @@ pub fn config_directory() -> Result<PathBuf, AuthorityError> {
     }
 }
 
-fn params(common_name: &str, days: i64) -> CertificateParams {
+fn leaf_params(
+    identity: &Identity,
+    scope: &Scope,
+    hosts: &[String],
+    days: i64,
+) -> Result<CertificateParams, AuthorityError> {
+    // A common name holds 64 bytes, which is also our limit for names. The full identity goes in the URI.
+    let mut params = params(identity.name(), days)?;
+    let uri = if scope.is_limited() { format!("{}/{scope}", identity.uri()) } else { identity.uri() };
+    parse_scoped(&uri)?;
+    params.subject_alt_names.push(SanType::URI(uri.try_into()?));
+    if identity.is_node() {
+        params.subject_alt_names.push(SanType::DnsName(NODE_SERVER_NAME.try_into()?));
+        params.subject_alt_names.extend(CertificateParams::new(hosts)?.subject_alt_names);
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    }
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+    params.use_authority_key_identifier_extension = true;
+    Ok(params)
+}
+
+fn params(common_name: &str, days: i64) -> Result<CertificateParams, AuthorityError> {
     let now = OffsetDateTime::now_utc();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.not_before = now - CLOCK_SKEW;
     params.not_after = now + Duration::days(days);
-    params
+    // rcgen would derive it from the key, which a renewed certificate keeps.
+    params.serial_number = Some((random_number()? >> 1).into());
+    Ok(params)
 }
 
 fn random_number() -> Result<u64, AuthorityError> {

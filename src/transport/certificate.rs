@@ -9,12 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
+use starling_core::access::{AccessList, KeyId};
 use thiserror::Error;
 
+use super::access::{SharedAccess, Snapshot, key_id};
+use super::authority::Issued;
+use super::authority::cluster_ca::is_cluster_ca;
 use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
 use super::pem::{self, Pem};
 use super::scope::Scope;
@@ -25,7 +31,8 @@ use super::validity::{self, Lifetime};
 /// A certificate and private key to present in TLS handshakes, and the CAs to trust.
 ///
 /// Credentials are validated on construction: the key matches the certificate, and the certificate is signed
-/// by a trusted CA, is currently valid, and names a Starling identity.
+/// by a trusted CA, is currently valid, and names a Starling identity. A cluster of peers recognises the key
+/// instead, so with its CA, the certificate's signature and dates do not matter.
 pub struct Credentials {
     pub(super) authorities: Authorities,
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -44,6 +51,12 @@ impl PeerCertificate {
     #[must_use]
     pub fn scope(&self) -> Option<Scope> {
         Identity::with_scope(self.0.first()?).ok().map(|(_, scope)| scope)
+    }
+
+    /// The id of the certificate's public key.
+    #[must_use]
+    pub fn key_id(&self) -> Option<KeyId> {
+        Some(key_id(&ParsedCertificate::try_from(self.0.first()?).ok()?.subject_public_key_info()))
     }
 }
 
@@ -133,6 +146,10 @@ struct Source {
 }
 
 impl Source {
+    fn in_memory(role: FileRole, text: &str) -> Source {
+        Source { role, origin: "given in memory".to_owned(), text: text.into() }
+    }
+
     fn read(role: FileRole, path: &Path) -> Result<Source, CredentialsError> {
         if pem::holds_private_key(&path.to_string_lossy()) {
             return Err(CredentialsError::Unusable {
@@ -170,6 +187,7 @@ impl Credentials {
             &Source::read(FileRole::Authority, ca)?,
             &Source::read(FileRole::Certificate, certificate)?,
             &Source::read(FileRole::Key, key)?,
+            false,
         )?;
         #[cfg(unix)]
         if super::key_file::is_exposed(key) {
@@ -180,13 +198,64 @@ impl Credentials {
 
     /// Like [`load`](Credentials::load), but takes PEM strings.
     pub fn from_pem(ca: &str, certificate: &str, key: &str) -> Result<Credentials, CredentialsError> {
-        let given =
-            |role, text: &str| Source { role, origin: "given in memory".to_owned(), text: text.into() };
+        let given = Source::in_memory;
         Credentials::check(
             &given(FileRole::Authority, ca),
             &given(FileRole::Certificate, certificate),
             &given(FileRole::Key, key),
+            false,
         )
+    }
+
+    /// The credentials of a peer that has an access list, or can get one while it runs.
+    #[doc(hidden)]
+    pub fn of_peer(issued: Issued, list: Option<AccessList>) -> Result<Credentials, CredentialsError> {
+        let (ca, certificate) = (
+            Source::in_memory(FileRole::Authority, &issued.ca),
+            Source::in_memory(FileRole::Certificate, &issued.chain),
+        );
+        let mut credentials = Credentials::check(
+            &ca,
+            &certificate,
+            &Source::in_memory(FileRole::Key, &issued.key),
+            list.is_some(),
+        )?;
+        let key = PeerCertificate(credentials.chain.clone())
+            .key_id()
+            .ok_or_else(|| certificate.unusable("it is malformed"))?;
+        let certified = Credentials::certified_key(&issued)?;
+        credentials.authorities.access = Some(SharedAccess::new(key, list, issued, certified));
+        Ok(credentials)
+    }
+
+    pub(super) fn certified_key(issued: &Issued) -> Result<CertifiedKey, CredentialsError> {
+        let (chain, key) = (
+            Source::in_memory(FileRole::Certificate, &issued.chain),
+            Source::in_memory(FileRole::Key, &issued.key),
+        );
+        CertifiedKey::from_der(chain.certificates()?, key.key()?, &tls::crypto_provider())
+            .map_err(|error| key.unusable(error.to_string()))
+    }
+
+    /// `None` unless these are the credentials [of a peer](Credentials::of_peer).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn access(&self) -> Option<&SharedAccess> {
+        self.authorities.access.as_ref()
+    }
+
+    /// The current access list, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn list(&self) -> Option<Arc<Snapshot>> {
+        self.access()?.list()
+    }
+
+    /// Whether the CA belongs to a cluster that has an access list.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        self.lifetime() == Lifetime::LISTED
     }
 
     /// Returns the keys that the certificate gives access to.
@@ -205,16 +274,26 @@ impl Credentials {
     /// requests.
     #[must_use]
     pub fn lifetime(&self) -> Lifetime {
-        self.lifetime
+        if self.authorities.has_list() { Lifetime::LISTED } else { self.lifetime }
     }
 
     /// Returns the identity in a peer's certificate. Returns `None` if the certificate does not currently
     /// verify against the trusted CAs, or if it belongs to a node of another cluster.
     #[must_use]
     pub fn identify(&self, peer: &PeerCertificate) -> Option<Identity> {
+        self.holder(peer).map(|(identity, _)| identity)
+    }
+
+    /// Like [`identify`](Credentials::identify), but also returns the keys that the holder may use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holder(&self, peer: &PeerCertificate) -> Option<(Identity, Scope)> {
+        if let Some(list) = self.list() {
+            return list.admit(peer).ok();
+        }
         let (leaf, intermediates) = peer.0.split_first()?;
         self.authorities.check_dialler(leaf, intermediates, UnixTime::now()).ok()?;
-        Identity::of_certificate(leaf).ok().filter(|peer| !peer.is_node_of_other_cluster(&self.identity))
+        Identity::with_scope(leaf).ok().filter(|(peer, _)| !peer.is_node_of_other_cluster(&self.identity))
     }
 
     /// Verifies the certificate as a TLS server certificate, as a peer or client that dials this node would.
@@ -232,6 +311,9 @@ impl Credentials {
     #[must_use]
     pub fn lifetime_of(&self, peer: &PeerCertificate) -> Option<Lifetime> {
         self.identify(peer)?;
+        if self.authorities.has_list() {
+            return Some(Lifetime::LISTED);
+        }
         let (leaf, intermediates) = peer.0.split_first()?;
         self.authorities.lifetime(leaf, intermediates, UnixTime::now()).ok()
     }
@@ -272,7 +354,12 @@ impl Credentials {
         parsed.map(|(_, parsed)| parsed.issuer().to_string()).unwrap_or_default()
     }
 
-    fn check(ca: &Source, chain: &Source, key: &Source) -> Result<Credentials, CredentialsError> {
+    fn check(
+        ca: &Source,
+        chain: &Source,
+        key: &Source,
+        has_list: bool,
+    ) -> Result<Credentials, CredentialsError> {
         let (certificates, private_key) = (chain.certificates()?, key.key()?);
         let (identity, scope) = Identity::with_scope(&certificates[0])
             .map_err(|source| CredentialsError::Identity { chain: chain.origin.clone(), source })?;
@@ -289,6 +376,17 @@ impl Credentials {
 
         let roots = ca.certificates()?;
         let authorities = Authorities::new(&roots).map_err(|error| ca.unusable(error))?;
+        if has_list || roots.iter().any(is_cluster_ca) {
+            let lifetime = Lifetime::LISTED;
+            return Ok(Credentials {
+                scope,
+                authorities,
+                chain: certificates,
+                key: private_key,
+                identity,
+                lifetime,
+            });
+        }
         let not_trusted = |problem| CredentialsError::NotTrusted {
             chain: chain.origin.clone(),
             ca: ca.origin.clone(),

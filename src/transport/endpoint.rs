@@ -291,6 +291,7 @@ impl Endpoint {
         if options.accepts {
             let acceptor = Acceptor {
                 own: own.clone(),
+                access: credentials.access().cloned(),
                 refusal: Arc::clone(&refusal),
                 options: options.clone(),
                 quiet_config: Arc::clone(&quiet_config),
@@ -341,7 +342,8 @@ impl Endpoint {
         self.dialling().credentials.clone()
     }
 
-    /// Uses these credentials for all future handshakes. Open links are unaffected.
+    /// Uses these credentials for all future handshakes. Open links are unaffected. A peer's credentials follow its
+    /// [access list](crate::access) by themselves, and must not be replaced by others.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         let Inner { quinn, options, peer_keep_alive, .. } = &*self.inner;
         let dialling = Dialling::new(credentials, options, *peer_keep_alive)?;
@@ -390,8 +392,15 @@ impl Endpoint {
             .connect_with(config, address, NODE_SERVER_NAME)
             .map_err(|error| ConnectError::from_start(address, error))?;
         let failed = |error| ConnectError::from_connection(address, protocol, &self.lifetime(), error);
-        let connection = connecting.await.map_err(failed)?;
-        let identity = match tls::peer_identity_and_protocol(&connection) {
+        let connection = connecting.await.map_err(|error| match failed(error) {
+            // Only a node whose key has been checked can tell this one that it is revoked.
+            ConnectError::Refused { code: CloseCode::REVOKED, address, reason } => {
+                ConnectError::Refused { code: CloseCode::FORBIDDEN, address, reason }
+            }
+            error => error,
+        })?;
+        let access = self.dialling().credentials.access().cloned();
+        let identity = match tls::peer_identity_and_protocol(&connection, access.as_ref()) {
             Ok((identity, Some(_))) if identity.is_node() => identity,
             Ok((identity, None)) if identity.is_node() => {
                 close(&connection, CloseCode::VIOLATION, NO_PROTOCOL_REASON);
@@ -401,9 +410,23 @@ impl Endpoint {
                 close(&connection, CloseCode::FORBIDDEN, "only nodes accept links");
                 return Err(ConnectError::NotANode { address, found: identity.to_string() });
             }
-            Err(error) => {
-                close(&connection, CloseCode::FORBIDDEN, &error.to_string());
-                return Err(ConnectError::NotANode { address, found: error.to_string() });
+            Err((code, reason)) => {
+                close(&connection, code, &reason);
+                return Err(match access.is_some_and(|access| access.list().is_some()) {
+                    false => ConnectError::NotANode { address, found: reason },
+                    true if code == CloseCode::REVOKED => ConnectError::TheirCertificate {
+                        address,
+                        problem: "it was removed from the cluster".to_owned(),
+                    },
+                    true => {
+                        let problem = format!(
+                            "its key is not in this peer's access list. If all peers that this one knew have been \
+                             replaced, run `starling invite --name {}` on one of the new ones",
+                            self.inner.own.name()
+                        );
+                        ConnectError::TheirCertificate { address, problem }
+                    }
+                });
             }
         };
         let streams = match dialler_greeting(&connection).await {

@@ -1,14 +1,15 @@
-//! Invitations: how a new peer gets a certificate with nothing but one line of text.
+//! Invitations: how a new peer or client gets its key into the [access list](crate::access), with nothing but one line of
+//! text.
 //!
 //! ```text
-//! newcomer                                        inviter, which has the CA's key
+//! newcomer                                        inviter, on any peer's machine
 //!    │ ◀─────────── TLS: a key made for this invitation ── │  the newcomer checks its fingerprint
-//!    │ ── the secret, a public key, a name ──────────────▶ │  the inviter checks the secret
-//!    │ ◀──────── the CA, a certificate for that key, seeds │  or the reason for a refusal
+//!    │ ── the secret, a public key, a name ──────────────▶ │  the inviter checks the secret, and has the key listed
+//!    │ ◀──────────── the CA's certificate, the peers' keys │  or the reason for a refusal
 //! ```
 //!
 //! The text pins a key of its own, because the CA's fingerprint would let any member pose as the inviter. The first
-//! grant binds the invitation to the newcomer's key, and is repeated to that key if a reply is lost.
+//! welcome binds the invitation to the newcomer's key, and is repeated to that key if a reply is lost.
 
 mod inviter;
 mod newcomer;
@@ -20,31 +21,37 @@ use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
 use serde::{Deserialize, Serialize};
+use starling_core::access::{AccessList, Grant};
 use starling_core::id::{ClusterId, NodeId};
 use thiserror::Error;
 
 pub use self::inviter::{Applicant, Inviter};
-pub use self::newcomer::{InviterConnection, JoinError, generate_key};
+pub use self::newcomer::{InviterConnection, JoinError};
 
 /// The default UDP port of `starling invite`.
 pub const PORT_DEFAULT: u16 = 7_399;
 
 /// The ALPN name of the exchange.
-pub const ALPN: &[u8] = b"starling-invite/2";
+pub const ALPN: &[u8] = b"starling-invite/3";
 
 /// The start of every invitation's text. Its number is the version of the format.
 const PREFIX: &str = "starling1-";
 
 /// More addresses would make the text too long for a chat message.
-const ADDRESSES_MAX: usize = 4;
+pub const ADDRESSES_MAX: usize = 4;
 
 const CHECKSUM_BYTES: usize = 3;
 
 /// Texts may be longer than an invitation, for example the whole command that `starling invite` prints.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
 
-/// The limit on a request or a reply, and the time limit for a handshake or for both messages.
-const MESSAGE_BYTES_MAX: usize = 64 << 10;
+const REQUEST_BYTES_MAX: usize = 64 << 10;
+const REPLY_BYTES_MAX: usize = 16 << 20;
+
+/// The code with which a newcomer closes the connection once it has stored its welcome.
+const SAVED: u32 = 1;
+
+/// The time limit for a handshake or for both messages.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first half of the BLAKE3 hash of a public key.
@@ -69,8 +76,10 @@ pub enum BadInvitation {
 }
 
 /// A newcomer's description of itself.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Application {
+    /// A client leaves the other fields empty.
+    pub is_client: bool,
     /// The name that it must have, because of `--name` or its data.
     pub name: Option<String>,
     /// The name that it would like otherwise.
@@ -81,18 +90,20 @@ pub struct Application {
     pub stored_ids: Option<(ClusterId, NodeId)>,
 }
 
-/// Everything that a newcomer needs in order to join. None of it is secret.
+/// Everything that a newcomer needs in order to connect. None of it is secret: the CA's key reaches a peer later, over a
+/// link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct Welcome {
     /// The CA's certificate, as PEM.
     pub ca: String,
-    /// The newcomer's certificate, as PEM. It names the node and its cluster.
-    pub certificate: String,
+    /// The newcomer's entry in the access list.
+    pub grant: Grant,
+    /// The entries about peers.
+    pub peers: AccessList,
+    /// The addresses of some peers.
     pub seeds: Vec<SocketAddr>,
     /// Whether a member already has the name, so that a newcomer without data must recover that member.
     pub is_member: bool,
-    /// The host name of the machine that has the CA's key.
-    pub inviter: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,8 +114,8 @@ struct Request {
     application: Application,
 }
 
-/// A grant, or the reason for a refusal.
-type Reply = Result<Grant, String>;
+/// A welcome, or the reason for a refusal.
+type Reply = Result<Welcome, String>;
 
 impl Invitation {
     /// The text to pass to the newcomer. It contains the secret.

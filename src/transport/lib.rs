@@ -17,10 +17,12 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
+pub mod access;
 pub mod address;
 pub mod admission;
 pub mod authority;
 pub mod certificate;
+pub mod client_file;
 pub mod closed_connections;
 mod delay;
 pub mod endpoint;

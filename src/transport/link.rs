@@ -57,6 +57,8 @@ impl CloseCode {
     pub const TOO_SLOW: CloseCode = CloseCode(4);
     /// The endpoint has reached its limit of links.
     pub const BUSY: CloseCode = CloseCode(5);
+    /// The other side's key is in the access list, but is no longer valid.
+    pub const REVOKED: CloseCode = CloseCode(6);
 }
 
 /// Why a link ended.
@@ -214,7 +216,7 @@ impl Link {
         }
     }
 
-    /// The identity in the other side's certificate.
+    /// The other side's identity: from the access list if there is one, or else from its certificate.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         self.sender.identity()
@@ -251,10 +253,16 @@ impl LinkSender {
         credentials.lifetime_of(&peer_certificate(&self.shared.connection)?)
     }
 
-    /// The keys that the other side's certificate gives access to.
+    /// Closes the link unless this version of the access list allows the other side's key. Returns whether it does.
+    pub fn close_unless_in(&self, list: &super::access::Snapshot) -> bool {
+        let certificate = self.peer_certificate().unwrap_or(super::certificate::PeerCertificate(Vec::new()));
+        list.admit(&certificate).inspect_err(|(code, reason)| self.close(*code, reason)).is_ok()
+    }
+
+    /// The other side's certificate.
     #[must_use]
-    pub fn peer_scope(&self) -> Option<super::Scope> {
-        peer_certificate(&self.shared.connection)?.scope()
+    pub fn peer_certificate(&self) -> Option<super::certificate::PeerCertificate> {
+        peer_certificate(&self.shared.connection)
     }
 
     /// Queues a frame. `encode` must append the payload to the buffer without touching its existing contents.
@@ -316,7 +324,7 @@ impl LinkSender {
         self.shared.connection.close_reason().map(|error| self.shared.to_link_error(error))
     }
 
-    /// The identity in the other side's certificate.
+    /// The other side's identity: from the access list if there is one, or else from its certificate.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.shared.identity

@@ -83,7 +83,7 @@ impl AsyncTimer for LazyTimer {
 }
 
 /// Awaits `future` for at most `limit`. Returns `None` when the time is up.
-pub(super) async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+pub async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
     futures_lite::future::or(async { Some(future.await) }, async {
         Timer::after(limit).await;
         None

@@ -17,8 +17,8 @@ use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, ready};
 
 use async_io::{Async, WritableOwned};
@@ -95,7 +95,8 @@ pub(super) struct Socket {
 #[derive(Debug)]
 pub(super) struct RawSocket {
     io: Arc<Async<UdpSocket>>,
-    state: UdpSocketState,
+    /// Replaced only to switch segmentation offload back on.
+    state: RwLock<UdpSocketState>,
 }
 
 impl RawSocket {
@@ -103,13 +104,31 @@ impl RawSocket {
         // `UdpSocketState::new` also enables GRO, ECN and "do not fragment", and makes the socket
         // non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(RawSocket { io: Arc::new(Async::new_nonblocking(socket)?), state })
+        Ok(RawSocket { io: Arc::new(Async::new_nonblocking(socket)?), state: RwLock::new(state) })
     }
 
     /// Sends immediately or fails with `WouldBlock`. quinn-udp logs and swallows all other errors, which QUIC
     /// sees as packet loss.
     pub(super) fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.state.send((&*self.io).into(), transmit)
+        let state = self.state();
+        let was_batching = state.max_gso_segments() > 1;
+        let sent = state.send((&*self.io).into(), transmit);
+        // quinn-udp takes any `EINVAL` to mean that the driver cannot segment, and stops batching for good. But Linux
+        // also reports that for a source address that the machine no longer has.
+        let is_gone = |source| {
+            UdpSocket::bind((source, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+        };
+        if was_batching && state.max_gso_segments() == 1 && transmit.src_ip.is_some_and(is_gone) {
+            drop(state);
+            if let Ok(fresh) = UdpSocketState::new((&*self.io).into()) {
+                *self.state.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+            }
+        }
+        sent
+    }
+
+    fn state(&self) -> RwLockReadGuard<'_, UdpSocketState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -138,7 +157,7 @@ impl Socket {
     }
 
     fn receive(&self, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> io::Result<usize> {
-        let received = self.raw.state.recv((&*self.raw.io).into(), bufs, meta)?;
+        let received = self.raw.state().recv((&*self.raw.io).into(), bufs, meta)?;
         if let Some(injector) = self.injector() {
             for (meta, buf) in meta.iter_mut().zip(bufs).take(received) {
                 // quinn skips a batch of length zero.
@@ -225,15 +244,15 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.raw.state.max_gso_segments().min(SEGMENTS_MAX)
+        self.raw.state().max_gso_segments().min(SEGMENTS_MAX)
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.raw.state.gro_segments().min(GRO_BYTES_MAX.div_ceil(self.datagram_bytes_max.into()))
+        self.raw.state().gro_segments().min(GRO_BYTES_MAX.div_ceil(self.datagram_bytes_max.into()))
     }
 
     fn may_fragment(&self) -> bool {
-        self.raw.state.may_fragment()
+        self.raw.state().may_fragment()
     }
 }
 

@@ -8,14 +8,20 @@
 use std::sync::Arc;
 
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
+#[cfg(feature = "aws-lc-rs")]
+use rustls::crypto::aws_lc_rs as provider;
+#[cfg(not(feature = "aws-lc-rs"))]
+use rustls::crypto::ring as provider;
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::access::SharedAccess;
 use super::certificate::{Credentials, FileRole, PeerCertificate};
-use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
+use super::identity::{Identity, NODE_SERVER_NAME};
+use super::link::CloseCode;
 use super::{http3, validity};
 
 /// The protocol of a link. It is negotiated in the handshake (ALPN, RFC 7301).
@@ -62,16 +68,16 @@ impl TlsError {
     }
 }
 
-/// The cryptography provider for both sides: ring. Set explicitly, since a process may have several
+/// The cryptography provider for both sides. Set explicitly, since a process may have several
 /// providers. AES-128-GCM comes first because it is the cheapest cipher on CPUs with AES instructions.
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
-            ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
-            ring::cipher_suite::TLS13_AES_256_GCM_SHA384,
-            ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+            provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
+            provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
+            provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
-        ..ring::default_provider()
+        ..provider::default_provider()
     })
 }
 
@@ -103,12 +109,16 @@ pub fn redis_server(credentials: &Credentials) -> Result<Arc<ServerConfig>, TlsE
 fn accepting(credentials: &Credentials, requires_certificate: bool) -> Result<ServerConfig, TlsError> {
     let mut verifier = credentials.authorities.clone();
     verifier.requires_certificate = requires_certificate;
-    let mut config = ServerConfig::builder_with_provider(crypto_provider())
+    let builder = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?
-        .with_client_cert_verifier(Arc::new(verifier))
-        .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .map_err(TlsError::new)?;
+        .with_client_cert_verifier(Arc::new(verifier));
+    let mut config = match credentials.access() {
+        Some(access) => builder.with_cert_resolver(Arc::new(access.clone())),
+        None => builder
+            .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
+            .map_err(TlsError::new)?,
+    };
     config.max_early_data_size = 0;
     // Session resumption is disabled because it would skip the certificate checks; links are long-lived, so
     // it would save little.
@@ -121,27 +131,37 @@ pub(super) fn client(
     credentials: &Credentials,
     protocol: Protocol,
 ) -> Result<Arc<QuicClientConfig>, TlsError> {
-    let mut config = ClientConfig::builder_with_provider(crypto_provider())
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?
         // `Authorities` adds one check to those of rustls: that the CA itself has not expired.
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(credentials.authorities.clone()))
-        .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .map_err(TlsError::new)?;
+        .with_custom_certificate_verifier(Arc::new(credentials.authorities.clone()));
+    let mut config = match credentials.access() {
+        Some(access) => builder.with_client_cert_resolver(Arc::new(access.clone())),
+        None => builder
+            .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
+            .map_err(TlsError::new)?,
+    };
     config.alpn_protocols = vec![protocol.alpn().into()];
     config.enable_early_data = false;
     config.resumption = rustls::client::Resumption::disabled();
     Ok(Arc::new(QuicClientConfig::try_from(config).map_err(TlsError::new)?))
 }
 
-/// The other side's identity and the negotiated protocol, after the handshake.
+/// The other side's identity and the negotiated protocol, after the handshake; or the code and reason for refusing it.
 pub(super) fn peer_identity_and_protocol(
     connection: &quinn::Connection,
-) -> Result<(Identity, Option<Protocol>), IdentityError> {
-    let certificate = peer_certificate(connection);
-    let leaf = certificate.as_ref().and_then(|chain| chain.0.first()).ok_or(IdentityError::Missing)?;
-    Ok((Identity::of_certificate(leaf)?, alpn(connection).as_deref().and_then(Protocol::from_alpn)))
+    access: Option<&SharedAccess>,
+) -> Result<(Identity, Option<Protocol>), (CloseCode, String)> {
+    let certificate = peer_certificate(connection).filter(|chain| !chain.0.is_empty());
+    let certificate = certificate.ok_or_else(|| (CloseCode::FORBIDDEN, NO_CERTIFICATE.to_owned()))?;
+    let identity = match access.and_then(SharedAccess::list) {
+        Some(list) => list.admit(&certificate).map_err(|(code, reason)| (code, reason.to_owned()))?.0,
+        None => Identity::of_certificate(&certificate.0[0])
+            .map_err(|error| (CloseCode::FORBIDDEN, error.to_string()))?,
+    };
+    Ok((identity, alpn(connection).as_deref().and_then(Protocol::from_alpn)))
 }
 
 /// The other side's certificate, after the handshake.
@@ -176,7 +196,7 @@ pub(super) fn explain_certificate_error(error: &rustls::Error, usage: &str) -> S
 pub(super) const NO_CERTIFICATE: &str = "no certificate was presented: specify --ca, --cert and --key";
 
 const UNKNOWN_AUTHORITY: &str = "the certificate is signed by an untrusted CA: both sides need certificates \
-     from the same CA (--ca, --cert, --key; a new node can get one from `starling invite`)";
+     from the same CA (--ca, --cert, --key). For a cluster of peers, see `starling invite` and `starling access ca`";
 
 /// Explains a received TLS alert (RFC 8446, 6.2); `None` if it is not about certificates.
 pub(super) fn explain_alert(alert: u8) -> Option<&'static str> {

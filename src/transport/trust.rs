@@ -19,6 +19,7 @@ use rustls::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::access::SharedAccess;
 use super::certificate::FileRole;
 use super::identity::Identity;
 use super::tls::crypto_provider;
@@ -36,6 +37,8 @@ pub(super) struct Authorities {
     pub(super) requires_certificate: bool,
     /// See [`Credentials::revoke`](super::Credentials::revoke).
     pub(super) revoked: BTreeMap<String, i64>,
+    /// Only a peer has this. Once it has a list, that replaces the CAs.
+    pub(super) access: Option<SharedAccess>,
 }
 
 /// Why a certificate is not trusted.
@@ -72,7 +75,13 @@ impl Authorities {
             provider: crypto_provider(),
             requires_certificate: true,
             revoked: BTreeMap::new(),
+            access: None,
         })
+    }
+
+    /// If so, the handshake accepts any certificate; see [`access`](super::access).
+    pub(super) fn has_list(&self) -> bool {
+        self.access.as_ref().is_some_and(|access| access.list().is_some())
     }
 
     /// How long a certificate stays trusted; an error if it is not trusted at `now`. Goes through the expiry
@@ -185,7 +194,8 @@ impl ClientCertVerifier for Authorities {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.subjects
+        // A hint would keep some clients from sending their self-signed certificates.
+        if self.has_list() { &[] } else { &self.subjects }
     }
 
     fn verify_client_cert(
@@ -194,6 +204,9 @@ impl ClientCertVerifier for Authorities {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if self.has_list() {
+            return Ok(ClientCertVerified::assertion());
+        }
         Ok(self.check_dialler(end_entity, intermediates, now)?)
     }
 
@@ -239,6 +252,9 @@ impl ServerCertVerifier for Authorities {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.has_list() {
+            return Ok(ServerCertVerified::assertion());
+        }
         let verified = self.check(now, |roots| {
             WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&self.provider))
                 .build()

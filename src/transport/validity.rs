@@ -53,6 +53,10 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
+    /// Of a listed key, which is valid until it is revoked. It ends in the year 4096, like a cluster's CA.
+    pub(super) const LISTED: Lifetime =
+        Lifetime { validity: Validity { begin: 0, end: 67_090_118_400 }, ends_with: FileRole::Authority };
+
     /// Returns the whole days until expiry, rounded down: 0 on the last day, and negative once expired.
     #[must_use]
     pub fn days_left(&self) -> i64 {

@@ -412,6 +412,7 @@ pub(crate) fn status(index: usize) -> Answer {
         counts: vec![],
         dirty: vec![],
         unreachable: vec![],
+        down_seconds: [].into(),
     })
 }
 

@@ -1,9 +1,15 @@
 //! Clusters whose nodes join by invitation, move between addresses, or run inside a program.
 
+mod access;
+mod conversion;
 mod embedded;
+mod homes;
 mod hosts;
 mod invitations;
+mod machine;
 mod network;
+mod removal;
+mod service;
 mod small_clusters;
 
 use std::io::{BufRead, BufReader, Read};
@@ -25,7 +31,7 @@ impl Invite {
         let out = BufReader::new(process.0.stdout.take().unwrap());
         let mut invite = Invite { process, out, line: String::new() };
         invite.out.read_line(&mut invite.line).unwrap();
-        assert!(invite.line.starts_with("starling node "), "{:?}", invite.finish());
+        assert!(invite.line.starts_with("starling "), "{:?}", invite.finish());
         invite
     }
 

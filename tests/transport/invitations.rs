@@ -4,9 +4,11 @@ use data_encoding::BASE32_NOPAD;
 use futures_lite::future::zip;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use starling::protocol::access::{AccessList, Grant};
 use starling::protocol::rng::seeded_cases;
+use starling::transport::authority::cluster_ca::{generate_key, id_of_key};
 use starling::transport::invitation::{
-    ALPN, Application, BadInvitation, Grant, Invitation, Inviter, JoinError, generate_key, holds_invitation,
+    ALPN, Application, BadInvitation, Invitation, Inviter, JoinError, Welcome, holds_invitation,
 };
 
 use super::raw::RawEndpoint;
@@ -88,21 +90,20 @@ fn inviter() -> Inviter {
     Inviter::bind(vec![Ipv4Addr::LOCALHOST.into()], 0).unwrap()
 }
 
-async fn apply(invitation: Invitation, key: &str) -> Result<Grant, JoinError> {
-    let application =
-        Application { name: None, default_name: "wish".into(), cluster: None, stored_ids: None };
+async fn apply(invitation: Invitation, key: &str) -> Result<Welcome, JoinError> {
+    let application = Application { default_name: "wish".into(), ..Application::default() };
     invitation.connect().await?.apply(key, application).await
 }
 
 /// Applies with this key, while the inviter offers this name.
-async fn exchange(inviter: &mut Inviter, key: &str, name: &str) -> Result<Grant, JoinError> {
+async fn exchange(inviter: &mut Inviter, key: &str, name: &str) -> Result<Welcome, JoinError> {
     let applying = apply(inviter.invitation().clone(), key);
     let answering = async {
         let applicant = inviter.next().await;
-        let (ca, certificate) =
-            (AUTHORITY.certificate_pem().into(), applicant.certify(&AUTHORITY, "c", name).unwrap());
-        let grant = Grant { ca, certificate, seeds: Vec::new(), is_member: false, inviter: "here".into() };
-        let _ = inviter.answer(&applicant, || Ok((name.into(), grant)));
+        let (ca, grant) = (AUTHORITY.certificate_pem().into(), Grant::peer(applicant.key, name));
+        let welcome =
+            Welcome { ca, grant, peers: AccessList::default(), seeds: Vec::new(), is_member: false };
+        let _ = inviter.answer(&applicant, || Ok(welcome));
     };
     zip(applying, answering).await.0
 }
@@ -115,12 +116,11 @@ fn invitation_works_for_one_key_and_wrong_secrets_do_not_use_it_up() {
             let refused = apply(edited(inviter.invitation(), 0, &[guess; 16]), &other_key).await.unwrap_err();
             assert!(refused.to_string().contains("secret is wrong"), "{refused}");
         }
-        let grant = exchange(&mut inviter, &key, "n2").await.unwrap();
-        let credentials = Credentials::from_pem(&grant.ca, &grant.certificate, &key).unwrap();
-        assert_eq!(*credentials.identity(), Identity::node("c", "n2").unwrap());
+        let welcome = exchange(&mut inviter, &key, "n2").await.unwrap();
+        assert_eq!(welcome.grant, Grant::peer(id_of_key(&key).unwrap(), "n2"));
         let refused = exchange(&mut inviter, &other_key, "n3").await.unwrap_err();
         assert!(refused.to_string().contains("n2 has already used this invitation"), "{refused}");
-        assert_eq!(exchange(&mut inviter, &key, "n3").await.unwrap(), grant);
+        assert_eq!(exchange(&mut inviter, &key, "n3").await.unwrap(), welcome);
     });
 }
 

@@ -5,7 +5,7 @@ use starling_transport::{Role, Scope};
 
 use crate::failure::Failure;
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AccessArgs {
     /// Client role: reader, writer or admin
     #[arg(long, default_value = "writer", value_parser = parse_role)]

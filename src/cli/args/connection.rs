@@ -15,7 +15,7 @@ use starling_transport::certificate::Credentials;
 use starling_transport::identity::Role;
 
 use super::connection_settings::{Addresses, ConnectionSettings, lacks_development_ca};
-use super::connector::{Connector, CredentialReloader};
+use super::connector::{Connector, CredentialReloader, LOGIN_KEY_FILE};
 use crate::failure::Failure;
 
 /// Cluster addresses and client credentials.
@@ -26,7 +26,7 @@ pub(crate) struct ConnectionArgs {
     /// client.toml, or this machine's peer, or 127.0.0.1:7400]
     #[arg(long, value_name = "ADDR,..", value_delimiter = ',')]
     pub(crate) connect: Vec<String>,
-    /// CA certificate (PEM) [env: STARLING_CA] [default: this user's development CA]
+    /// CA certificate (PEM) [env: STARLING_CA] [default: from client.toml, or this machine's peer, or the development CA]
     #[arg(long, value_name = "FILE", requires_all = ["cert", "key"])]
     pub(crate) ca: Option<PathBuf>,
     /// Client certificate (PEM) [env: STARLING_CERT]
@@ -83,7 +83,12 @@ impl ConnectionArgs {
         if let Some(deadline) = self.deadline {
             options.deadlines.request = deadline;
         }
-        Ok(Connector { options, reloader })
+        let login = self
+            .private_key
+            .as_ref()
+            .filter(|key| key.ends_with(LOGIN_KEY_FILE))
+            .map(|key| key.with_file_name(""));
+        Ok(Connector { options, reloader, login })
     }
 
     /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped. Fails
@@ -111,11 +116,6 @@ impl ConnectionArgs {
         Ok(seeds)
     }
 
-    /// Whether the credentials would come from the development CA, and no node or lab has created it yet.
-    pub(crate) fn lacks_credentials(&self) -> bool {
-        self.lab.is_none() && self.ca.is_none() && lacks_development_ca()
-    }
-
     fn credentials(&self) -> Result<Credentials, Failure> {
         match (&self.ca, &self.cert, &self.private_key) {
             (Some(ca), Some(cert), Some(key)) => Credentials::load(ca, cert, key).map_err(Failure::failed),
@@ -130,8 +130,8 @@ fn development_credentials() -> Result<Credentials, Failure> {
     let directory = development_directory().map_err(Failure::failed)?;
     if lacks_development_ca() {
         return Err(Failure::Failed(format!(
-            "no credentials: there is no development CA in {}. Start a node or a lab as this user, which creates \
-             it. For a cluster on other machines, pass --ca, --cert and --key",
+            "no credentials: there is no development CA in {}. Start a node or a lab as this user. For a \
+             cluster on other machines, run `starling login`, or pass --ca, --cert and --key",
             directory.display()
         )));
     }

@@ -11,16 +11,17 @@
 //! that sets any part of it. If no source sets anything, the [default peer](super::default_peer) is used.
 
 use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use starling_server::config::{ConfigError, load_toml};
+use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::authority::{config_directory, development_directory};
+use starling_transport::client_file::FILE_NAME;
 
 use super::default_peer;
 use crate::failure::Failure;
-
-pub(super) const FILE_NAME: &str = "client.toml";
 
 /// The settings from one source: flags, environment or file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -64,13 +65,27 @@ impl ConnectionSettings {
     /// Fills in missing settings from the environment, the file and the default peer.
     pub(super) fn or_defaults(self) -> Result<ConnectionSettings, Failure> {
         let named = self.or_named()?;
-        // An address alone means the development CA. But no running node can trust a CA that does not exist yet.
-        match default_peer::directory() {
-            Some(peer) if !named.has_identity() && (!named.has_place() || lacks_development_ca()) => {
-                named.or_else(|| ConnectionSettings::of_file(&peer.join(FILE_NAME)))
-            }
-            _ => Ok(named),
+        let Some(data) = default_peer::link().filter(|_| !named.has_identity() && named.lab.is_none()) else {
+            return Ok(named);
+        };
+        let peer = ConnectionSettings::of_file(&data.join(FILE_NAME))?;
+        // An address alone means the development CA, unless it is one of the peer's cluster. Another node may have the
+        // first address, the peer's own, while it is stopped. No running node can trust a CA that does not exist yet.
+        let localhost = |address: SocketAddr| match address.ip() {
+            IpAddr::V6(Ipv6Addr::LOCALHOST) => (Ipv4Addr::LOCALHOST, address.port()).into(),
+            _ => address,
+        };
+        let known = peer.connect.0.iter().skip(usize::from(!default_peer::is_running(&data)));
+        let known = Vec::from_iter(known.filter_map(|text| text.parse().ok()).map(localhost));
+        let mut addresses =
+            named.connect.0.iter().flat_map(|text| complete(text, NODE_PORT).to_socket_addrs()).flatten();
+        if !named.has_place()
+            || lacks_development_ca()
+            || (peer.has_identity() && addresses.any(|address| known.contains(&localhost(address))))
+        {
+            return named.or_else(|| Ok(peer));
         }
+        Ok(named)
     }
 
     /// Fills in missing settings from the environment, then from the file.

@@ -1,18 +1,26 @@
 //! Connects clients, and keeps their credentials in step with the certificate files.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_lite::future::block_on;
-use starling_client::{Client, ConnectError, ConnectOptions, Credentials, Name};
+use starling_client::{Client, ConnectError, ConnectOptions, Credentials, MemberView, Name, Phase};
+use starling_transport::client_file::ClientFile;
 
 use crate::file_watch::FileWatch;
+
+const SEEDS_MAX: usize = 32;
+
+pub(crate) const LOGIN_KEY_FILE: &str = "login.key";
 
 /// Creates a command's clients. They follow changes to the certificate files for as long as it exists.
 pub(crate) struct Connector {
     pub(crate) options: ConnectOptions,
     pub(super) reloader: Option<CredentialReloader>,
+    /// The directory in which `starling login` has saved the credentials.
+    pub(super) login: Option<PathBuf>,
 }
 
 pub(super) struct CredentialReloader {
@@ -48,13 +56,21 @@ impl CredentialReloader {
 
 impl From<ConnectOptions> for Connector {
     fn from(options: ConnectOptions) -> Connector {
-        Connector { options, reloader: None }
+        Connector { options, reloader: None, login: None }
     }
 }
 
 impl Connector {
     pub(crate) fn connect(&self) -> Result<Client, ConnectError> {
-        self.connect_with(self.options.clone())
+        let client = self.connect_with(self.options.clone())?;
+        // The saved addresses follow the members, or they would in time all belong to former ones.
+        if let Some((folder, Ok(file))) = self.login.as_ref().map(|folder| (folder, ClientFile::load(folder)))
+            && let addresses = member_addresses(&client.members())
+            && !addresses.is_empty()
+        {
+            let _ = ClientFile { connect: ClientFile::new(&addresses, None).connect, ..file }.save(folder);
+        }
+        Ok(client)
     }
 
     /// Connects a client that sends every request to one node.
@@ -76,6 +92,14 @@ impl Connector {
         state.clients.push(client.clone());
         Ok(client)
     }
+}
+
+/// The addresses of the current members: first the best one of each, since a client tries them in order.
+pub(crate) fn member_addresses(members: &[MemberView]) -> Vec<SocketAddr> {
+    let members = members.iter().filter(|member| member.entry.phase < Phase::RETIRED);
+    let mut addresses = Vec::from_iter(members.flat_map(|member| member.entry.addresses.iter().enumerate()));
+    addresses.sort_by_key(|(rank, _)| *rank);
+    addresses.into_iter().map(|(_, address)| *address).take(SEEDS_MAX).collect()
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {

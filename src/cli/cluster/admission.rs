@@ -4,9 +4,12 @@ use futures_lite::future::block_on;
 use starling_client::{Client, Health, MemberView, Phase, Stage, Status, Topology};
 use starling_core::wire::client::RingRequest;
 use starling_core::wire::count::Count;
+use starling_core::wire::ring::RingWait;
 
+use super::links::missing_links;
 use super::ring_change::ask;
 use super::status::ask_nodes;
+use crate::output::node_names::NodeNames;
 
 /// A cluster in which no node is being admitted, or is about to be.
 pub(crate) struct Settled {
@@ -20,7 +23,7 @@ pub(crate) struct Settled {
 pub(crate) fn check_settled(client: &Client) -> Result<Settled, String> {
     let mut leader = None;
     // This only finds the leader. A node without a cluster knows none.
-    let _ = ask(client, &mut leader, &RingRequest::QUESTION);
+    let ring = ask(client, &mut leader, &RingRequest::QUESTION);
     let of_leader = leader.as_ref().and_then(|leader| block_on(client.topology_of(leader)).ok());
     let mut topology =
         of_leader.map_or_else(|| block_on(client.topology()), Ok).map_err(|error| error.to_string())?;
@@ -33,7 +36,7 @@ pub(crate) fn check_settled(client: &Client) -> Result<Settled, String> {
         return Ok(Settled { topology, needs_third: false });
     }
     let answers = ask_nodes(client, newcomers.iter().map(|member| member.entry.name.clone()).collect());
-    // A node that does not answer, for example from behind NAT, probably joins automatically.
+    // A node that does not answer probably joins automatically.
     let asks = |answer: &Result<Status, _>| {
         answer.as_ref().map_or(true, |status| status.count(Count::RingAwaitingAdmission) == Some(1))
     };
@@ -41,14 +44,18 @@ pub(crate) fn check_settled(client: &Client) -> Result<Settled, String> {
     if asking > usize::from(members(&topology).len() == 1)
         || answers.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|status| status.slots_owned > 0))
     {
-        return Err(format!("new nodes are joining: {}", names(&newcomers)));
+        let wait =
+            ring.ok().and_then(|ring| ring.waits_for).filter(|wait| matches!(wait, RingWait::NoLink { .. }));
+        let why = wait
+            .map(|wait| format!("; {}", wait.text(|node| NodeNames::of_members(&topology.members).of(node))));
+        return Err(format!("new nodes are joining: {}{}", names(&newcomers), why.unwrap_or_default()));
     }
     Ok(Settled { needs_third: asking == 1, topology })
 }
 
 impl Settled {
     /// Says which failures the cluster survives. An error also says what the operator should do about it.
-    pub(crate) fn tolerance(&self) -> Result<String, String> {
+    pub(crate) fn tolerance(&self, client: &Client) -> Result<String, String> {
         let (members, newcomers) = (members(&self.topology), names(&newcomers(&self.topology)));
         let (count, replicas) = (members.len(), members.len().min(self.topology.replicas.get()));
         let survives = match replicas.saturating_sub(1) / 2 {
@@ -63,6 +70,7 @@ impl Settled {
         };
         let down = names(&Vec::from_iter(members.into_iter().filter(|member| !member.reachable)));
         let advice = match count {
+            _ if let Some(links) = missing_links(client, &self.topology) => return Err(links),
             _ if !down.is_empty() => {
                 return Err(format!("{count} nodes store the data, and these are down: {down}"));
             }

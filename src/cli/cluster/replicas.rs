@@ -1,13 +1,12 @@
 //! Health checks of the replicas: the members that store slots. Other members are ignored,
 //! because they hold no data and may be gone for good.
 
-use std::time::{Duration, Instant};
-
 use futures_lite::future::block_on;
 use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
 use starling_core::wire::count::Count;
 
 use super::status::{Answers, ask_nodes, is_well, state};
+use crate::output::duration_text;
 use crate::output::node_names::natural_order;
 
 /// The members that own slots, sorted by name.
@@ -20,37 +19,6 @@ pub(crate) struct ReplicaState {
     pub(crate) status: Option<Status>,
     /// Why the node could not start again, if it was asked.
     reload_error: Option<String>,
-    pub(crate) is_reached_only_by_peers: bool,
-}
-
-/// With the default settings, a node finds a dead member unreachable within this time.
-const DETECTION_TIME: Duration = Duration::from_secs(3);
-
-pub(crate) const REACHED_ONLY_BY_PEERS: &str = "its peers reach it, but this client cannot";
-
-/// Whether a node did not reply, although all that did can reach it. A node behind NAT serves its peers over the
-/// connections that it dials.
-pub(crate) fn is_reached_only_by_peers(member: &MemberView, answers: &Answers) -> bool {
-    let (id, mut statuses) =
-        (member.entry.id, answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).peekable());
-    member.reachable
-        && statuses.peek().is_some()
-        && statuses.all(|status| status.node != id && !status.unreachable.contains(&id))
-}
-
-/// Like [`ask_nodes`]. A node that has only just died would seem to be [reached by its peers](is_reached_only_by_peers),
-/// so in that case they are asked again once they have had time to notice.
-pub(crate) fn ask_members(client: &Client, names: Vec<Name>) -> Answers {
-    let began = Instant::now();
-    let mut answers = ask_nodes(client, names);
-    let was_asked = |member: &&MemberView| answers.iter().any(|(name, _)| *name == member.entry.name);
-    if client.members().iter().filter(was_asked).any(|member| is_reached_only_by_peers(member, &answers)) {
-        std::thread::sleep(DETECTION_TIME.saturating_sub(began.elapsed()));
-        let responding = answers.extract_if(.., |(_, answer)| answer.is_ok()).map(|(name, _)| name).collect();
-        answers.extend(ask_nodes(client, responding));
-        answers.sort_by_key(|(name, _)| natural_order(name.as_str()));
-    }
-    answers
 }
 
 fn replicas_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
@@ -61,7 +29,7 @@ impl ReplicaStates {
     /// Queries every replica for its status, and for files that it has rejected.
     pub(crate) fn ask(client: &Client, topology: &Topology) -> ReplicaStates {
         let names = replicas_in(topology).map(|member| member.entry.name.clone()).collect();
-        let mut replicas = ReplicaStates::of(topology, &ask_members(client, names));
+        let mut replicas = ReplicaStates::of(topology, &ask_nodes(client, names));
         let responding = Vec::from_iter(replicas.0.iter_mut().filter(|replica| replica.status.is_some()));
         let replies = block_on(client.batch(responding.iter().map(|replica| client.settings(&replica.name))));
         for (replica, reply) in responding.into_iter().zip(replies) {
@@ -72,9 +40,8 @@ impl ReplicaStates {
 
     pub(crate) fn of(topology: &Topology, answers: &Answers) -> ReplicaStates {
         let statuses = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-        let replicas = replicas_in(topology).map(|member @ MemberView { entry, .. }| ReplicaState {
+        let replicas = replicas_in(topology).map(|MemberView { entry, .. }| ReplicaState {
             id: entry.id,
-            is_reached_only_by_peers: is_reached_only_by_peers(member, answers),
             reload_error: None,
             name: entry.name.clone(),
             status: statuses().find(|status| status.node == entry.id).cloned(),
@@ -144,10 +111,20 @@ impl ReplicaStates {
 
     fn outage(&self, replica: &ReplicaState, ignored: &[NodeId]) -> Option<String> {
         let ReplicaState { name, status, .. } = replica;
-        if replica.is_reached_only_by_peers {
-            return Some(format!("the state of {name} is unknown: {REACHED_ONLY_BY_PEERS}"));
-        }
-        let Some(status) = status else { return Some(format!("{name} is not responding")) };
+        let Some(status) = status else {
+            let down = self.statuses().filter_map(|status| status.down_seconds.get(&replica.id)).max();
+            return Some(
+                match down.map(|seconds| (*seconds, duration_text(seconds.saturating_mul(1_000)))) {
+                    None | Some((..60, _)) => format!("{name} is not responding"),
+                    Some((..86_400, time)) => {
+                        format!("{name} is not responding, and has been down for {time}")
+                    }
+                    Some((_, time)) => format!(
+                        "{name} is not responding, and has been down for {time}; if it is gone for good, run `starling members remove {name}`"
+                    ),
+                },
+            );
+        };
         // A replica that does not reply is reported once, not once for every node that cannot reach it.
         let mut others = self.0.iter().filter(|other| !ignored.contains(&other.id) && other.status.is_some());
         if !is_well(status) {
@@ -236,6 +213,7 @@ pub(crate) mod tests {
             counts: Vec::new(),
             dirty: Vec::new(),
             unreachable: Vec::new(),
+            down_seconds: [].into(),
         }
     }
 
@@ -248,7 +226,6 @@ pub(crate) mod tests {
                     name: name(id),
                     status: Some(status(id)),
                     reload_error: None,
-                    is_reached_only_by_peers: false,
                 })
                 .collect(),
         )
@@ -294,6 +271,20 @@ pub(crate) mod tests {
         // This client cannot reach n1, but n2 can.
         assert_eq!(healthy(3).silent(1).silent(3).why_not_stop(1), "n3 is not responding");
         assert_eq!(healthy(3).silent(1).silent(2).silent(3).why_not_stop(1), "n2 is not responding");
+    }
+
+    #[test]
+    fn removal_is_suggested_after_a_day() {
+        let after = |seconds| {
+            healthy(3)
+                .silent(3)
+                .with(2, |status| status.down_seconds = [(NodeId(3), seconds)].into())
+                .outages(&[])
+                .remove(0)
+        };
+        assert_eq!(after(59), "n3 is not responding");
+        assert!(after(86_399).contains("has been down for 23") && !after(86_399).contains("remove"));
+        assert!(after(86_400).ends_with("run `starling members remove n3`"));
     }
 
     #[test]

@@ -26,7 +26,13 @@ pub(crate) fn ask(
         let members = client.members();
         members.into_iter().find(|member| member.entry.id == node).map(|member| member.entry.name)
     };
-    let leads = answer.leader.and_then(name_of);
+    // A peer that is being removed is shut out at once, and then learns nothing more. Its successor is next in the ring.
+    let stays = |node: &NodeId| !answer.ring.is_dispensable(*node);
+    let is_up =
+        |node: &NodeId| client.members().iter().any(|member| member.entry.id == *node && member.reachable);
+    let successor = || answer.ring.members().ids().filter(stays).find(is_up);
+    let leads =
+        answer.leader.and_then(|leader| Some(leader).filter(stays).or_else(successor)).and_then(name_of);
     if leads.is_none() || leads == *leader {
         return Ok(answer);
     }

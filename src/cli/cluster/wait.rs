@@ -14,17 +14,27 @@ use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits while a node that is starting has yet to create the development CA. Returns the rest of `timeout`.
-pub(crate) fn wait_for_credentials(
+/// Waits until it is clear which credentials apply. A node that is starting may have yet to create the credentials, or to become this
+/// machine's peer. Returns the rest of `timeout`.
+pub(crate) fn wait_for_connection(
     connection: &ConnectionArgs,
-    mut timeout: Duration,
+    timeout: Duration,
 ) -> Result<Duration, Failure> {
-    let _spinner = output::spinner("waiting for a node to create the development CA");
-    while !timeout.is_zero() && connection.clone().or_defaults()?.lacks_credentials() {
+    let (_spinner, began) = (output::spinner("waiting for a node"), Instant::now());
+    let is_settled = || {
+        let resolved = connection.clone().or_defaults()?;
+        match (&resolved.lab, &resolved.ca) {
+            (None, None) => match resolved.connector() {
+                Err(usage @ Failure::Usage(_)) => Err(usage),
+                connector => Ok(connector.is_ok_and(|connector| connector.connect().is_ok())),
+            },
+            _ => Ok(true),
+        }
+    };
+    while began.elapsed() < timeout && !is_settled()? {
         std::thread::sleep(POLL_INTERVAL);
-        timeout = timeout.saturating_sub(POLL_INTERVAL);
     }
-    Ok(timeout)
+    Ok(timeout.saturating_sub(began.elapsed()))
 }
 
 /// Waits until no node is about to be admitted, and all replicas are ready, reach each other, and have caught up. See [`wait_for`] for

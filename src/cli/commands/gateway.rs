@@ -18,6 +18,7 @@ use starling_http::tokens::Tokens;
 use starling_redis::{Access, Address, Listener, Options, Pipelines};
 use starling_server::config::{LogConfig, LogFormat};
 use starling_server::signals::Signals;
+use starling_transport::access::Snapshot;
 use starling_transport::address::{HTTP_PORT, REDIS_PORT};
 use starling_transport::latch::Latch;
 
@@ -112,11 +113,11 @@ pub(crate) struct GatewayArgs {
 }
 
 /// The permissions of a Redis client's token, or `None` if the token is invalid.
-pub(super) fn access_of(tokens: &Tokens, token: &str) -> Option<Access> {
-    tokens.holder_of(token).ok().map(|(name, grant)| Access {
-        name: name.clone(),
+pub(super) fn access_of(tokens: &Tokens, list: Option<&Snapshot>, token: &str) -> Option<Access> {
+    tokens.holder_of(token, list).ok().map(|(name, grant)| Access {
+        name,
         role: grant.role,
-        scope: grant.scope.clone(),
+        scope: grant.scope,
     })
 }
 
@@ -210,7 +211,7 @@ impl GatewayArgs {
         let mut redis_url = redis.as_ref().map(|listener| listener.address().url("redis"));
         if let Some(password) = redis.as_ref().and_then(password_of) {
             let tokens = password.tokens();
-            authenticator = Some(Box::new(move |token| access_of(&tokens, token)));
+            authenticator = Some(Box::new(move |token| access_of(&tokens, None, token)));
             redis_url = redis_url.map(|url| url.replace("://", &format!("://default:{}@", password.text)));
         }
         let options = Options {

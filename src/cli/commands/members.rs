@@ -2,6 +2,7 @@
 
 mod address;
 mod change;
+mod eviction;
 mod leader;
 pub(crate) mod matrix;
 mod ok_to_stop;

@@ -1,6 +1,7 @@
 //! `starling node`: runs one node in the foreground.
 
-mod invitation;
+mod directory;
+pub(super) mod invitation;
 mod lab;
 mod loading;
 mod redis;
@@ -14,7 +15,8 @@ use futures_lite::future::{block_on, zip};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_http::Gateway;
 use starling_http::tokens::Tokens;
-use starling_node::startup::{PeerStart, Startup};
+use starling_node::peer::PeerStart;
+use starling_node::startup::{Origin, Startup};
 use starling_server::config::{
     HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, ServerConfig, Settings,
 };
@@ -37,12 +39,13 @@ pub(super) const SHARED_SETTINGS_VARIABLE: &str = "STARLING_SHARED_SETTINGS";
 /// Run a node
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Without --seed and --found, the node bootstraps a single-node cluster. To bootstrap a larger cluster, \
-start all of its initial members with the same --found and with each other as seeds. A node with --seed \
-but without --found joins the cluster of its seeds and takes over its share of the data.
+With --new or --invite, the node is a peer: it follows its machine's addresses, keeps its own certificate, and \
+remembers its flags in DIR/peer.toml. Later starts need no flags. A new node on a wildcard address without \
+other cluster flags is a first peer too.
 
-With --invite, or with a wildcard address and no --advertise, the node is a peer: it follows its machine's \
-addresses and remembers its flags in DIR/peer.toml, so later starts need only --data. An address may be a \
+Otherwise, without --seed and --found, the node bootstraps a single-node cluster. To bootstrap a larger cluster, \
+start all of its initial members with the same --found and with each other as seeds. A node with --seed \
+but without --found joins the cluster of its seeds and takes over its share of the data. An address may be a \
 host without a port, or a port alone, which means loopback.
 
 Settings can also be given in a file (--config), mostly under the same names; see \
@@ -53,11 +56,12 @@ which case it stops the node.
 
 Examples:
   # A single-node cluster
-  starling node --data ./n1
+  starling node --data ./n1 --found 1
 
-  # The first peer of a cluster, and a peer that `starling invite` invited
-  starling node --data cluster --listen 0.0.0.0
-  starling node --data cluster --invite TEXT
+  # The first peer, a peer that `starling invite` invited, and a later start
+  starling node --new
+  starling node --invite TEXT
+  starling node
 
   # One of three initial members
   starling node --data ./n1 --name n1 --listen 10.0.0.1:7400 \\
@@ -73,16 +77,21 @@ pub(crate) struct NodeArgs {
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Data directory; only one process can use it at a time
+    /// Data directory; only one process can use it at a time [default: that of this machine's peer, or
+    /// ~/.local/share/starling/peer]
     #[arg(long, value_name = "DIR", value_parser = local_path())]
     data: Option<PathBuf>,
-    /// Address to listen on; port 0 picks a free port [default: 127.0.0.1:7400]
+    /// Address to listen on; port 0 picks a free port [default: 127.0.0.1:7400; for a peer, port 7400 on all
+    /// addresses]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
     /// Addresses to advertise to other nodes and clients, in order of preference [default: the listen
     /// address, or for a wildcard this machine's addresses]
     #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',')]
     advertise: Vec<String>,
+    /// Start a new cluster as its first peer, which listens on all addresses. Ignored once the node has a cluster
+    #[arg(long, conflicts_with_all = ["invite", "invite_file"])]
+    new: bool,
     #[command(flatten)]
     invitation: InvitationArgs,
     /// Address of another node to contact; may be repeated
@@ -110,7 +119,8 @@ pub(crate) struct NodeArgs {
     /// Replicas per key in a new cluster; `members set --replicas` changes it later [default: 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u8>,
-    /// Cluster name, which must match the node certificates [default: starling]
+    /// Cluster name, which must match the node certificates [default: starling; for a first peer, with a
+    /// random suffix]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     /// CA certificate that all nodes and clients trust (PEM) [default: this user's development CA]
@@ -133,10 +143,10 @@ pub(crate) struct NodeArgs {
     /// http.listen_metrics]
     #[arg(long, value_name = "HOST:PORT")]
     metrics: Option<String>,
-    /// Serve Redis clients without TLS on this TCP address; requires --tokens [file: redis.listen]
+    /// Serve Redis clients without TLS on this TCP address; they need a token [file: redis.listen]
     #[arg(long, value_name = "HOST:PORT")]
     redis: Option<String>,
-    /// Serve Redis clients with TLS on this TCP address; requires --tokens [file: redis.listen_tls]
+    /// Serve Redis clients with TLS on this TCP address; they need a token [file: redis.listen_tls]
     #[arg(long, value_name = "HOST:PORT")]
     rediss: Option<String>,
     /// Whether a Redis connection's commands on different keys may overlap: ordered or concurrent [default:
@@ -145,7 +155,7 @@ pub(crate) struct NodeArgs {
     pipelines: Option<starling_redis::Pipelines>,
     #[command(flatten)]
     allow: AllowArgs,
-    /// File of tokens for HTTP and Redis clients, written by `starling token` [file: http.tokens]
+    /// File of tokens for HTTP and Redis clients, written by `starling token add` [file: http.tokens]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
     /// Allow administrators to inject network faults; never use this in production
@@ -193,12 +203,16 @@ impl NodeArgs {
         private::set_umask();
         let exit_with_stdin = self.exit_with_stdin;
         // The nodes of a lab inherit the environment, but an invitation there is not meant for them.
-        let invitation = if exit_with_stdin { None } else { self.invitation.read()? };
+        let invitation = if exit_with_stdin || self.new { None } else { self.invitation.read()? };
+        let origin =
+            invitation.map_or(if self.new { Origin::New } else { Origin::Unstated }, Origin::Invitation);
         let mut sources = self.sources();
         let files = sources.read_files().map_err(Failure::Failed)?;
+        sources.flags.data = Some(directory::choose(sources.merge(files.clone()), &origin)?)
+            .filter(|_| sources.flags.data.is_some() || files.data.is_none());
         let (_log, log_filter) = log::start_log(&sources.merge(files.clone()).log.resolve())?;
-        let startup = Startup::prepare(&sources.flags, files.clone(), invitation.as_ref(), None)
-            .map_err(Failure::failed)?;
+        let startup =
+            Startup::prepare(&sources.flags, files.clone(), &origin, None).map_err(Failure::failed)?;
         let options = startup.server_options();
         let Startup { defaults, config, credentials, peer } = startup;
         sources.defaults = defaults;
@@ -301,12 +315,11 @@ struct Services {
 
 impl Observer for Services {
     fn listening(&mut self, node: NodeHandle) {
-        match &self.peer {
-            Some(peer) => {
-                peer.remember();
-                default_peer::on_peer_started(&self.config, node.local_address(), peer.is_first);
+        if let Some(peer) = &self.peer {
+            peer.follow(&node);
+            if peer.is_peer {
+                default_peer::on_peer_started(&self.config.data, node.local_address(), peer.is_first);
             }
-            None => default_peer::on_other_node_started(&self.config),
         }
         if let Some(tap) = &self.tap {
             node.set_tap(tap.clone());

@@ -12,6 +12,7 @@ use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_client::Client;
 use starling_core::ring::entry::Name;
+use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::{Problem, Status};
 use starling_core::wire::count::Count;
 use starling_http::json::StatusJson;
@@ -21,12 +22,14 @@ use self::health::ClusterHealth;
 use self::settings::SettingsReport;
 use self::verdict::Verdict;
 use crate::args::connection::ConnectionArgs;
+use crate::cluster::access::unconfirmed_text;
 use crate::cluster::admission::check_settled;
 use crate::cluster::copying::CopyProgress;
-use crate::cluster::replicas::{REACHED_ONLY_BY_PEERS, ReplicaStates, ask_members, is_reached_only_by_peers};
+use crate::cluster::links;
+use crate::cluster::replicas::ReplicaStates;
 use crate::cluster::ring_change::change_text;
 use crate::cluster::status::{Answers, ask_nodes, connector, is_well, state, total};
-use crate::cluster::wait::{wait_for_credentials, wait_until_caught_up};
+use crate::cluster::wait::{wait_for_connection, wait_until_caught_up};
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns, coloured, duration_text};
 use crate::requests::session::Session;
@@ -71,7 +74,7 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let time_left = self.wait.map(|span| wait_for_credentials(&self.connection, span)).transpose()?;
+        let time_left = self.wait.map(|span| wait_for_connection(&self.connection, span)).transpose()?;
         let connector = connector(&self.connection)?;
         if let Some(span) = time_left {
             let spinner = output::spinner("");
@@ -83,7 +86,8 @@ impl StatusArgs {
         }
         let session = Session::open(connector).map_err(Failure::failed)?;
         if self.wait.is_some()
-            && let Ok(Err(warning)) = check_settled(session.client()).map(|cluster| cluster.tolerance())
+            && let Ok(Err(warning)) =
+                check_settled(session.client()).map(|cluster| cluster.tolerance(session.client()))
         {
             eprintln!("warning: {warning}");
         }
@@ -109,16 +113,8 @@ impl StatusArgs {
             return render(&ask_nodes(client, vec![via.clone()]), self.json);
         }
         let names = client.members().iter().map(|member| member.entry.name.clone()).collect();
-        let mut answers = ask_members(client, names);
+        let answers = ask_nodes(client, names);
         let topology = block_on(client.topology()).ok();
-        for member in topology.iter().flat_map(|topology| &topology.members) {
-            if is_reached_only_by_peers(member, &answers)
-                && let Some((_, Err(problem))) =
-                    answers.iter_mut().find(|(name, _)| *name == member.entry.name)
-            {
-                problem.message = format!("{REACHED_ONLY_BY_PEERS} (behind NAT?): {}", problem.message);
-            }
-        }
         let health = topology.as_ref().and_then(|topology| ClusterHealth::of(topology, &answers));
         let nodes = render(&answers, self.json);
         let (Some(topology), Some(health)) = (&topology, health) else {
@@ -127,7 +123,12 @@ impl StatusArgs {
         let copying = CopyProgress::of(&answers);
         let health = ClusterHealth { ring_change: change_text(client, &answers), copying, ..health };
         let settings = SettingsReport::ask(client, &answers);
-        let verdict = Verdict::of(&ReplicaStates::of(topology, &answers), health.slots, &settings);
+        let unconfirmed = match block_on(client.access(None, AccessRequest::Show)) {
+            Ok(AccessAnswer::List(list)) => unconfirmed_text(&list),
+            _ => None,
+        };
+        let verdict =
+            Verdict::of(&ReplicaStates::of(topology, &answers), health.slots, &settings, unconfirmed.clone());
         if self.json {
             return format!(
                 "{nodes}\n{}",
@@ -140,6 +141,8 @@ impl StatusArgs {
         lines.push(health.replicas_line());
         lines.extend(health.zones.line());
         lines.extend(health.zones.warning());
+        lines.extend(links::describe(topology, &answers).map(|links| format!("links: {links}")));
+        lines.extend(unconfirmed.map(|text| format!("access: {text}")));
         lines.extend(staleness_line(&answers));
         lines.extend(certificates_line(&answers));
         lines.extend(settings.lines());
@@ -252,6 +255,7 @@ mod tests {
             counts: vec![("cpu_micros".to_owned(), 1_234_000)],
             dirty: vec![],
             unreachable: vec![],
+            down_seconds: [].into(),
         };
         let silent = Problem::new(Code::Timeout, "no answer within 2 s");
         vec![(Name::new("n1").unwrap(), Ok(status)), (Name::new("n2").unwrap(), Err(silent))]

@@ -1,27 +1,38 @@
-//! `starling token`: bearer tokens for HTTP clients.
+//! `starling token`: bearer tokens for HTTP and Redis clients.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use starling_bulk::files;
+use starling_core::access::{self, Kind};
 use starling_core::units::{self, Bare};
+use starling_core::wire::access::AccessRequest;
 use starling_http::tokens::{self, Grant, Tokens};
 use starling_transport::Identity;
-use starling_transport::validity::format_utc;
+use starling_transport::access::to_rights;
 
+use super::access::{expiry_text, revoke, scope_text, table};
 use crate::args::access::AccessArgs;
+use crate::args::connection::ConnectionArgs;
 use crate::args::local_path::local_path;
+use crate::cluster::access::Access;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
-/// Issue and revoke bearer tokens for HTTP clients
+/// Issue and revoke bearer tokens for HTTP and Redis clients
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The token file stores only hashes, so a token is printed only once, when it is issued. Give every node a \
-copy of the file (starling node --tokens FILE). Running nodes reload it when it changes.
+Only hashes are stored, so a token is printed only once, when it is issued. In a cluster of peers, `create` \
+and `revoke` take effect on every peer. For other clusters and for gateways, `add` and `remove` edit a file. \
+Give every node a copy of it (starling node --tokens FILE). Running nodes reload it when it changes.
 
 Examples:
+  TOKEN=$(starling token create ci --role reader --ttl 90d)
+  starling token list
+  starling token revoke ci
+
+  # With a file
   TOKEN=$(starling token add app --role writer --file ./tokens)
   starling token add shop --prefix shop/ --ttl 90d --file ./tokens
   starling token list --file ./tokens
@@ -29,54 +40,89 @@ Examples:
 pub(crate) struct TokenArgs {
     #[command(subcommand)]
     what: TokenCommand,
-    /// Token file
-    #[arg(long, global = true, value_name = "FILE", default_value = "tokens", value_parser = local_path())]
-    file: PathBuf,
+    /// Token file for add, remove and list [default: tokens]
+    #[arg(long, global = true, value_name = "FILE", value_parser = local_path())]
+    file: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum TokenCommand {
-    /// Issue a token and print it
-    Add {
+    /// Issue a token for all peers of the cluster, and print it
+    Create {
+        #[command(flatten)]
+        token: NewToken,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Revoke a token on all peers of the cluster
+    Revoke {
         /// Name of the client
         name: String,
         #[command(flatten)]
-        access: AccessArgs,
-        /// Expire the token after this long, such as 30d [default: never]
-        #[arg(long, value_name = "DURATION", value_parser = |text: &str| units::span(text, Bare::Refused))]
-        ttl: Option<Duration>,
+        connection: ConnectionArgs,
     },
-    /// Revoke a token
+    /// Add a token to a file, and print it
+    Add(NewToken),
+    /// Remove a token from a file
     Remove {
         /// Name of the client
         name: String,
     },
-    /// List the name, role, expiry time and prefixes of each token
-    List,
+    /// List the tokens in the file if there is one, or else those of the cluster
+    List(ConnectionArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct NewToken {
+    /// Name of the client
+    name: String,
+    #[command(flatten)]
+    access: AccessArgs,
+    /// Expire the token after this long, such as 30d [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| units::span(text, Bare::Refused))]
+    ttl: Option<Duration>,
+}
+
+impl NewToken {
+    fn grant(&self) -> Result<Grant, Failure> {
+        Ok(Grant::new(self.access.role, self.access.scope()?, self.ttl))
+    }
 }
 
 impl TokenArgs {
     pub(crate) fn run(self) -> CommandResult {
+        let (is_named, file) = (self.file.is_some(), self.file.unwrap_or_else(|| "tokens".into()));
+        let is_token = |grant: &access::Grant| matches!(grant.kind, Kind::Token(_));
         match self.what {
-            TokenCommand::Add { name, access, ttl } => {
-                let grant = Grant::new(access.role, access.scope()?, ttl);
-                output::line(&add(&self.file, &name, &grant).map_err(Failure::Failed)?)
+            TokenCommand::Create { .. } | TokenCommand::Revoke { .. } if is_named => {
+                return Err(Failure::Usage(
+                    "to edit a token file, use `starling token add` or `remove`".to_owned(),
+                ));
             }
-            TokenCommand::Remove { name } => remove(&self.file, &name).map_err(Failure::Failed)?,
-            TokenCommand::List => {
-                let tokens = Tokens::load(&self.file).map_err(Failure::Failed)?;
+            TokenCommand::Create { token: new, connection } => {
+                let grant = new.grant()?;
+                let (token, _) = tokens::generate(&new.name, &grant).map_err(Failure::failed)?;
+                let kind = Kind::Token(to_rights(grant.role, &grant.scope, grant.expires));
+                let request =
+                    AccessRequest::Grant(access::Grant::new(tokens::id_of(&token), &new.name, kind));
+                Access::connect(&connection)?.list_after(request)?;
+                output::line(&token);
+            }
+            TokenCommand::Revoke { name, connection } => revoke(&connection, &name, "token", is_token)?,
+            TokenCommand::Add(new) => {
+                output::line(&add(&file, &new.name, &new.grant()?).map_err(Failure::Failed)?)
+            }
+            TokenCommand::Remove { name } => remove(&file, &name).map_err(Failure::Failed)?,
+            TokenCommand::List(connection) if !is_named && !file.is_file() => {
+                output::line(&table(&Access::connect(&connection)?.list()?, is_token));
+            }
+            TokenCommand::List(_) => {
+                let tokens = Tokens::load(&file).map_err(Failure::Failed)?;
                 let mut holders = Vec::from_iter(tokens.holders());
                 holders.sort();
                 let mut columns = Columns::new(&["name", "role", "expires", "prefixes"]);
                 for (name, Grant { role, scope, expires }) in holders {
-                    let expires = expires.map_or("never".to_owned(), format_utc);
-                    let prefixes = scope.prefixes().iter().map(|prefix| starling_text::shown(prefix, false));
-                    let prefixes = if scope.is_limited() {
-                        Vec::from_iter(prefixes).join(" ")
-                    } else {
-                        "(all keys)".to_owned()
-                    };
-                    columns.row([name.clone(), role.to_string(), expires, prefixes]);
+                    columns.row([name.clone(), role.to_string(), expiry_text(*expires), scope_text(scope)]);
                 }
                 output::line(&columns.text());
             }

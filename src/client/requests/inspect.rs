@@ -1,14 +1,18 @@
 //! Cluster queries and node administration.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
+use starling_core::stagger::first_success;
+use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::activity::{Activity, ActivityRequest};
 use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, NodeSettings, PollChanges,
     ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
 };
+use starling_core::wire::link::{Question, Relay};
 
 use crate::client::Client;
 use crate::client::bytes_of;
@@ -18,6 +22,10 @@ use crate::operation::query::{Query, TOPOLOGY};
 use crate::operation::topology_refresh::refresh;
 use crate::operation::{self, Target};
 use crate::options::CommonOptions;
+
+/// How long a question waits for its answer before it is also sent through another node, and through how many.
+const RELAY_AFTER: Duration = Duration::from_millis(250);
+const RELAYS_MAX: usize = 4;
 
 impl Client {
     /// Reports which replica holds which sibling of a key, and what is blocking garbage collection of its
@@ -43,10 +51,7 @@ impl Client {
 
     /// Fetches the named node's view of the members and the ring.
     pub async fn topology_of(&self, node: &Name) -> Result<Topology, AskError> {
-        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
-        let result =
-            operation::run(&self.cluster, self.cluster.policy(target, self.common()), TOPOLOGY).await;
-        result.map(|success| success.value).map_err(AskError::from)
+        self.ask_node(node, Question::Topology, TOPOLOGY.extract).await
     }
 
     /// Asks one node which Starling version each node runs. The node to ask is chosen as for
@@ -68,13 +73,17 @@ impl Client {
             Answer::Ring(ring) => Some(ring),
             _ => None,
         };
-        let target = match node {
-            Some(name) => {
-                Target::Node(self.node(name).await.ok_or_else(|| AskError::NoSuchNode(name.clone()))?)
+        match node {
+            Some(name) => self.ask_node(name, Question::Ring(request), extract).await,
+            None => {
+                self.ask(
+                    self.cluster.via().map_or(Target::Any, Target::Node),
+                    Request::Ring(request),
+                    extract,
+                )
+                .await
             }
-            None => self.cluster.via().map_or(Target::Any, Target::Node),
-        };
-        self.ask(target, Request::Ring(request), extract).await
+        }
     }
 
     /// Fetches the named node's local record of a key, without consulting other replicas. Does not retry.
@@ -104,25 +113,39 @@ impl Client {
         result.map(|success| (success.value, success.node)).map_err(ReadError::from)
     }
 
-    /// Fetches the named node's status.
+    /// Fetches the named node's status. If the client cannot reach the node, it asks through another one.
     pub async fn status(&self, node: &Name) -> Result<Status, AskError> {
-        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
             Answer::Status(status) => Some(status),
             _ => None,
         };
-        self.ask(target, Request::Status, extract).await
+        self.ask_node(node, Question::Status, extract).await
     }
 
     /// Fetches the named node's settings.
     #[doc(hidden)]
     pub async fn settings(&self, node: &Name) -> Result<NodeSettings, AskError> {
-        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
             Answer::Settings(settings) => Some(settings),
             _ => None,
         };
-        self.ask(target, Request::Settings, extract).await
+        self.ask_node(node, Question::Settings, extract).await
+    }
+
+    /// Reads or edits the access list, on the named node or on any.
+    #[doc(hidden)]
+    pub async fn access(
+        &self,
+        node: Option<&Name>,
+        request: AccessRequest,
+    ) -> Result<AccessAnswer, AskError> {
+        let extract = |answer| match answer {
+            Answer::Access(answer) => Some(*answer),
+            _ => None,
+        };
+        let node = node.and_then(|name| self.cluster.view().node_named(name));
+        let target = self.cluster.via().or(node).map_or(Target::Any, Target::Node);
+        self.ask(target, Request::Access(Box::new(request)), extract).await
     }
 
     /// Fetches what the named node is doing.
@@ -155,6 +178,47 @@ impl Client {
         let once = CommonOptions { attempts: 1, ..self.common() };
         let result = operation::run(&self.cluster, self.cluster.policy(target, once), query).await;
         result.map(|success| success.value).map_err(AdminError::from)
+    }
+
+    /// Asks a node directly and, if it is slow to answer, also through others. A node behind NAT can be reached only over
+    /// the links that it has to its peers.
+    async fn ask_node<T>(
+        &self,
+        name: &Name,
+        question: Question,
+        extract: impl Fn(Answer) -> Option<T>,
+    ) -> Result<T, AskError> {
+        let to = self.node(name).await.ok_or_else(|| AskError::NoSuchNode(name.clone()))?;
+        let (platform, common, extract) = (&self.cluster.platform, self.common(), &extract);
+        let (pause, began) = ((common.deadline / 8).min(RELAY_AFTER), platform.now());
+        let others = self.members().into_iter().filter(|member| member.reachable && member.entry.id != to);
+        let routes = std::iter::once(to).chain(others.map(|member| member.entry.id).take(RELAYS_MAX));
+        let attempts = Vec::from_iter(routes).into_iter().map(async |node| {
+            let (request, common) = match node == to {
+                true => (question.clone().into(), common),
+                false => {
+                    let deadline = common.deadline.saturating_sub(platform.now().since(began));
+                    (
+                        Request::Relay(Relay { to, question: question.clone() }),
+                        CommonOptions { attempts: 1, deadline, ..common },
+                    )
+                }
+            };
+            let result = operation::run(
+                &self.cluster,
+                self.cluster.policy(Target::Node(node), common),
+                Query { request, extract },
+            )
+            .await;
+            match result.map(|success| success.value).map_err(AskError::from) {
+                Err(error @ AskError::Unavailable(_)) => Err((node != to, error)),
+                answered => Ok(answered),
+            }
+        });
+        first_success(attempts, || platform.sleep(pause)).await.unwrap_or_else(|mut errors| {
+            errors.sort_by_key(|(is_relayed, _)| *is_relayed);
+            Err(errors.remove(0).1)
+        })
     }
 
     async fn ask<T>(

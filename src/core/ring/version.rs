@@ -314,6 +314,12 @@ impl VersionedRing {
         self.is_retired(node) && self.lost.binary_search(&node).is_ok()
     }
 
+    /// Whether the cluster needs nothing more from the node: it is released, or is being removed as lost.
+    #[must_use]
+    pub fn is_dispensable(&self, node: NodeId) -> bool {
+        self.is_released(node) || self.lost.binary_search(&node).is_ok()
+    }
+
     /// The lost members that the current change removes without waiting for them.
     #[must_use]
     pub fn given_up(&self) -> &[NodeId] {

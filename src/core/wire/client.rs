@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::access::{AccessAnswer, AccessRequest};
 use super::activity::{Activity, ActivityRequest};
 pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_fault::{ClientFault, ClientFaultSource};
@@ -21,6 +22,7 @@ pub use super::fault::{Direction, Fault, FaultRule, Injected};
 pub use super::gc::{GcCause, GcWait, Obstacle};
 pub use super::insert::{Insert, Inserted};
 pub use super::keys::{ListKeys, ListedKeys};
+use super::link::Relay;
 pub use super::local_record::{LocalRecord, ReadLocal};
 pub use super::problem::{Code, Problem, Reason};
 pub use super::ring_request::{RingAnswer, RingRequest};
@@ -111,6 +113,10 @@ pub enum Request {
     SetClientFaults(#[serde(with = "named")] Option<ClientFaultSource>),
     /// Fetches what the node is doing. Handled by the server.
     Activity(#[serde(with = "named")] ActivityRequest),
+    /// Reads or edits the access list. Handled by the server.
+    Access(#[serde(with = "named")] Box<AccessRequest>),
+    /// Handled by the server.
+    Relay(#[serde(with = "named")] Relay),
 }
 
 impl Request {
@@ -140,6 +146,8 @@ impl Request {
             | Request::Releases
             | Request::SetClientFaults(_)
             | Request::Activity(_)
+            | Request::Access(_)
+            | Request::Relay(_)
             | Request::Settings
             | Request::Ring(_) => (0, 0, 0),
         }
@@ -202,6 +210,8 @@ pub enum Answer {
     Direct(Option<DirectReply>),
     /// Response to `Activity`.
     Activity(#[serde(with = "named")] Box<Activity>),
+    /// Response to `Access`.
+    Access(#[serde(with = "named")] Box<AccessAnswer>),
 }
 
 impl Answer {
@@ -236,6 +246,7 @@ impl Answer {
             | Answer::Changes(_)
             | Answer::Settings(_)
             | Answer::Activity(_)
+            | Answer::Access(_)
             | Answer::Inserted(_)
             | Answer::Direct(_) => None,
         }
@@ -259,6 +270,7 @@ impl Answer {
             | Answer::Changes(_)
             | Answer::Settings(_)
             | Answer::Activity(_)
+            | Answer::Access(_)
             | Answer::Inserted(_)
             | Answer::Direct(_) => false,
         }
@@ -422,6 +434,9 @@ pub struct Status {
     pub dirty: Vec<(u16, u16)>,
     /// Nodes that own slots and that this node currently cannot reach.
     pub unreachable: Vec<NodeId>,
+    /// For how many seconds this node has known each of those to be down.
+    #[doc(hidden)]
+    pub down_seconds: BTreeMap<NodeId, u64>,
 }
 
 impl Status {

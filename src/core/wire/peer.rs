@@ -42,6 +42,7 @@ use super::gc::GcMessage;
 use super::gossip::Gossip;
 use super::insert::InsertMessage;
 use super::keys::KeysMessage;
+use super::link::LinkMessage;
 use super::ring::RingMessage;
 use super::run_history::RunHistory;
 use crate::causality::{OperationId, Record, RecordHash};
@@ -187,6 +188,8 @@ pub enum PeerMessage {
     RunHistory(#[serde(with = "named")] RunHistory),
     /// The sender's disk is slow. The transport layer handles this message too.
     SlowDisk,
+    /// For the transport layer; see [`link`](super::link).
+    Link(#[serde(with = "named")] LinkMessage),
 }
 
 /// Why a record is sent to a replica.

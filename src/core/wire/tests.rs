@@ -268,6 +268,7 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
         counts: vec![("reads".into(), 6)],
         dirty: vec![(7, 8)],
         unreachable: vec![NodeId(0xa2)],
+        down_seconds: [].into(),
     };
     let (fault, injected) = Default::default();
     let rule = FaultRule { peer: ADDRESS, direction: Direction::Outbound, fault, injected };

@@ -38,7 +38,10 @@ impl Node {
             });
         }
         match message {
-            PeerMessage::Hello(_) | PeerMessage::RunHistory(_) | PeerMessage::SlowDisk => {}
+            PeerMessage::Hello(_)
+            | PeerMessage::RunHistory(_)
+            | PeerMessage::SlowDisk
+            | PeerMessage::Link(_) => {}
             PeerMessage::Gossip(gossip) => {
                 let is_ping = matches!(gossip.body, Body::Ping { .. });
                 let ping_sent = self.with_membership(now, out, |membership, effects| {
@@ -212,6 +215,8 @@ impl Node {
             | Request::SetClientFaults(_)
             | Request::Releases
             | Request::Activity(_)
+            | Request::Access(_)
+            | Request::Relay(_)
             | Request::Settings => Answer::Refused(Problem::new(
                 Code::BadRequest,
                 "this node does not support administrative requests",

@@ -191,7 +191,9 @@ impl Node {
     ) {
         match message {
             RingMessage::AskProgress { version: asked } => {
-                if let Some(ProgressReport { version, is_done, blocked_by, unreached }) = self.ring_progress(out) {
+                if let Some(ProgressReport { version, is_done, blocked_by, unreached }) =
+                    self.ring_progress(out)
+                {
                     let progress = self.membership.runs().progress();
                     let message = RingMessage::Progress { version, is_done, blocked_by, unreached, progress };
                     self.send(from, PeerMessage::Ring(message), out);

@@ -219,6 +219,7 @@ impl Node {
                 .collect(),
             dirty: Vec::new(),
             unreachable: self.unreachable_members(),
+            down_seconds: [].into(),
         };
         status.add_dirty(self.antientropy.dirty());
         if let Some(view) = &self.view {

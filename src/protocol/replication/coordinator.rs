@@ -143,6 +143,8 @@ impl Coordinator {
             | Request::Releases
             | Request::SetClientFaults(_)
             | Request::Activity(_)
+            | Request::Access(_)
+            | Request::Relay(_)
             | Request::Settings
             | Request::Ring(_)
             | Request::DirectRead(_) => {

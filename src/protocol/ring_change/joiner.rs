@@ -77,8 +77,11 @@ impl Joiner {
         let others = active.filter(|node| *node != own.id && !membership.is_gone(*node));
         let (version, disk) = (ring.version(), env.disk);
         let unreached = Vec::from_iter(ring.members().ids().filter(|node| !membership.is_reachable(*node)));
-        let message =
-            if asks_to_join { RingMessage::Join { version, disk, unreached } } else { RingMessage::Newest { version } };
+        let message = if asks_to_join {
+            RingMessage::Join { version, disk, unreached }
+        } else {
+            RingMessage::Newest { version }
+        };
         out.extend(others.take(ASKED_TO_JOIN).map(|to| Effect::Send { to, message: message.clone() }));
         None
     }

@@ -227,7 +227,14 @@ impl RingManager {
     }
 
     /// Records a node's request to join, and tells it what the change is waiting for.
-    fn on_join(&mut self, now: Moment, from: NodeId, disk: DiskSpace, unreached: &[NodeId], out: &mut Vec<Effect>) {
+    fn on_join(
+        &mut self,
+        now: Moment,
+        from: NodeId,
+        disk: DiskSpace,
+        unreached: &[NodeId],
+        out: &mut Vec<Effect>,
+    ) {
         self.leader.on_join(now, from, disk, unreached.to_vec());
         let Some(ring) = self.current().filter(|ring| !ring.concerns(from)) else { return };
         if let Some(free_bytes) = self.leader.space_needed_by(from) {

@@ -20,7 +20,10 @@ impl Driver {
             Notice::Health { member, health } => {
                 tracing::info!(member = name(*member), ?health, "health changed")
             }
-            Notice::Ring(ring) => log_ring(ring, name),
+            Notice::Ring(ring) => {
+                log_ring(ring, name);
+                self.upkeep_due.notify(1);
+            }
             Notice::NewActor(Suspension::Routine) => {
                 tracing::info!("switching to a new actor id, after a ring change, tombstone GC or a rebuild")
             }
@@ -51,20 +54,20 @@ impl Driver {
                 );
             }
             Notice::Fenced { generation } => {
-                let _ = self.failed.0.try_send(RunError::Fenced { generation: *generation });
+                self.fail(RunError::Fenced { generation: *generation });
             }
             Notice::Denied { by, remembers, claim } => {
                 let error =
                     RunError::StaleDirectory { by: name(*by), remembers: *remembers, claim: claim.clone() };
-                let _ = self.failed.0.try_send(error);
+                self.fail(error);
             }
             Notice::NameTaken { member } => {
                 let name = state.node.membership().own().name.clone();
-                let _ = self.failed.0.try_send(RunError::NameTaken { name, member: *member });
+                self.fail(RunError::NameTaken { name, member: *member });
             }
             Notice::Retired { has_handed_over } => {
                 let name = state.node.membership().own().name.clone();
-                let _ = self.failed.0.try_send(RunError::Retired { name, has_handed_over: *has_handed_over });
+                self.fail(RunError::Retired { name, has_handed_over: *has_handed_over });
             }
             Notice::Trouble(trouble) if state.node.cluster().is_none() => {
                 tracing::warn!("{}", self.peers.with_dial_problems(trouble))

@@ -37,6 +37,9 @@ impl Driver {
         if let Some(reason) = status.waiting_for.as_mut().filter(|_| status.cluster.is_none()) {
             *reason = self.peers.with_dial_problems(reason);
         }
+        let now = self.clock.now().monotonic;
+        status.down_seconds =
+            state.down_since.iter().map(|(node, at)| (*node, now.since(*at).as_secs())).collect();
         let syncs = state.sync_times();
         let mut counts = vec![
             (
@@ -93,7 +96,12 @@ impl Driver {
 
     /// The settings as reported to clients.
     pub(crate) fn settings(&self) -> NodeSettings {
-        self.lock().settings.clone()
+        let mut settings = self.lock().settings.clone();
+        // Peers follow a rotation of their CA by themselves.
+        if self.access().is_some_and(|access| access.shared.list().is_some()) {
+            settings.values.retain(|name, _| name != "ca" && name != "cert.issuer");
+        }
+        settings
     }
 }
 

@@ -12,7 +12,7 @@ use starling_transport::link::{CloseCode, PushError};
 
 use super::{Driver, DriverState, Released, Session};
 use crate::activity::ClientRequestId;
-use crate::client_faults;
+use crate::{client_faults, relay};
 
 /// Even small reads are refused while a connection has this many bytes of unsent responses. At twice this amount, the
 /// send queue is full and the connection is closed.
@@ -42,12 +42,18 @@ impl Driver {
         mut answer: Answer,
         now: Moment,
     ) {
-        if let Answer::Status(status) = &mut answer {
-            self.complete_status(status, state);
+        match &mut answer {
+            Answer::Status(status) => self.complete_status(status, state),
+            Answer::Topology(topology) => self.drop_evicted(&mut topology.members),
+            _ => {}
         }
         let fits = state.reply_budget.on_reply(session, id) || answer.value_bytes() <= SMALL_REPLY_BYTES_MAX;
         let Some(Session { link, meter }) = state.sessions.get(&session) else {
-            return state.requests.end((session, id), &answer, None, now);
+            state.requests.end((session, id), &answer, None, now);
+            if let Some(link) = state.relayed.remove(&session) {
+                relay::reply(&link, id, answer);
+            }
+            return;
         };
         let only_reads = matches!(
             answer,

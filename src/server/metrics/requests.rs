@@ -56,6 +56,8 @@ impl Operation {
             | Request::Releases
             | Request::SetClientFaults(_)
             | Request::Activity(_)
+            | Request::Access(_)
+            | Request::Relay(_)
             | Request::Settings
             | Request::Ring(_) => return None,
         })

@@ -23,8 +23,8 @@ fn hello(node: u64, name: &str, incarnation: u64) -> Hello {
     }
 }
 
-fn messages(to: u64, bytes: usize) -> Option<PendingMessage> {
-    Some(PendingMessage { to: Some(NodeId(to)), message: vec![0; bytes] })
+fn messages(bytes: usize) -> Option<Vec<u8>> {
+    Some(vec![0; bytes])
 }
 
 /// Creates two endpoints with `links` links between them. Returns the dialling ends, then the accepting ends.
@@ -129,19 +129,21 @@ fn link_is_closed_when_sent_data_stays_unacknowledged() {
 
 #[test]
 fn pending_messages_are_bounded_in_number_and_bytes() {
-    let (address, now) = ("127.0.0.1:9".parse().unwrap(), Moment::default());
+    let (target, now) = (Target::Node(NodeId(2)), Moment::default());
     let mut table = ConnectionTable::default();
-    assert!(table.enqueue_or_dial(address, now, messages(2, 1)));
+    assert!(table.enqueue_or_dial(target, now, messages(1)));
     for _ in 0..2 * PENDING_MESSAGES_MAX {
-        assert!(!table.enqueue_or_dial(address, now, messages(2, 1)), "one attempt at a time");
+        assert!(!table.enqueue_or_dial(target, now, messages(1)), "one attempt at a time");
     }
-    assert_eq!(table.pending_connections[&address].messages.len(), PENDING_MESSAGES_MAX);
-    table.dial_failed(address, now);
-    assert!(!table.enqueue_or_dial(address, now, messages(2, 1)), "a failed dial is followed by a backoff");
+    assert_eq!(table.pending_connections[&target].messages.len(), PENDING_MESSAGES_MAX);
+    assert!(table.enqueue_or_dial(Target::Node(NodeId(3)), now, None), "another node is dialled at once");
+    table.take_pending(Target::Node(NodeId(3)));
+    table.dial_failed(target, now);
+    assert!(!table.enqueue_or_dial(target, now, messages(1)), "a failed dial is followed by a backoff");
     let now = now + REDIAL_PAUSE_MIN;
-    assert!(table.enqueue_or_dial(address, now, messages(2, PENDING_MESSAGE_BYTES_MAX)));
-    table.enqueue_or_dial(address, now, messages(2, 1));
-    assert_eq!(table.take_pending(address).len(), 1);
+    assert!(table.enqueue_or_dial(target, now, messages(PENDING_MESSAGE_BYTES_MAX)));
+    table.enqueue_or_dial(target, now, messages(1));
+    assert_eq!(table.take_pending(target).len(), 1);
     assert!(table.pending_connections.is_empty());
 }
 

@@ -14,13 +14,16 @@ impl Authority {
     pub fn renew(&self, pem: &[u8]) -> Result<Issued, String> {
         let certificate = Pem::read(pem)?.certificates()?.remove(0);
         let (identity, scope) = Identity::with_scope(&certificate).map_err(|error| error.to_string())?;
-        let (_, parsed) =
-            x509_parser::parse_x509_certificate(&certificate).map_err(|error| error.to_string())?;
-        let names = parsed.subject_alternative_name().map_err(|error| error.to_string())?;
-        let hosts =
-            Vec::from_iter(names.iter().flat_map(|names| &names.value.general_names).filter_map(host));
+        let hosts = hosts_of(&certificate)?;
         self.issue(&identity, &scope, &hosts).map_err(|error| error.to_string())
     }
+}
+
+/// The host names and addresses that a certificate has for HTTP clients.
+pub(super) fn hosts_of(certificate: &[u8]) -> Result<Vec<String>, String> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|error| error.to_string())?;
+    let names = parsed.subject_alternative_name().map_err(|error| error.to_string())?;
+    Ok(names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect())
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {

@@ -12,6 +12,7 @@ use quinn::Incoming;
 use super::greeting::{GreetingError, acceptor_greeting, close};
 use super::link_limit::LinkLimit;
 use super::{EndpointOptions, NO_PROTOCOL_REASON, QuietConfig, Refusal, quiet};
+use crate::access::SharedAccess;
 use crate::admission::Admission;
 use crate::error::{OTHER_RELEASE, explain_rejected_certificate, is_other_protocol};
 use crate::http3::{self, Http3Connection};
@@ -30,6 +31,7 @@ const INCOMPATIBLE_HOSTS_MAX: usize = 1_024;
 /// State shared by the accept loop and the handshakes.
 pub(super) struct Acceptor {
     pub(super) own: Identity,
+    pub(super) access: Option<SharedAccess>,
     pub(super) refusal: Refusal,
     pub(super) options: EndpointOptions,
     pub(super) quiet_config: QuietConfig,
@@ -115,10 +117,12 @@ impl Acceptor {
         if tls::peer_certificate(&connection).is_none() {
             return close(&connection, CloseCode::FORBIDDEN, tls::NO_CERTIFICATE);
         }
-        let (identity, protocol) = match tls::peer_identity_and_protocol(&connection) {
+        let (identity, protocol) = match tls::peer_identity_and_protocol(&connection, self.access.as_ref()) {
             Ok((identity, Some(protocol))) => (identity, protocol),
             Ok((_, None)) => return refuse(CloseCode::VIOLATION, NO_PROTOCOL_REASON),
-            Err(error) => return refuse(CloseCode::FORBIDDEN, &error.to_string()),
+            // With an access list, anyone gets this far, so the log must be limited.
+            Err((code, reason)) if self.may_warn() => return refuse(code, &reason),
+            Err((code, reason)) => return close(&connection, code, &reason),
         };
         if let Err((code, reason)) = self.authorize(&identity, protocol) {
             return refuse(code, &reason);

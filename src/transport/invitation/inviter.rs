@@ -1,4 +1,4 @@
-//! The side of an invitation that has the CA's key.
+//! The side of an invitation that waits for the newcomer.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -6,33 +6,33 @@ use std::sync::Arc;
 use async_std::channel::{Receiver, Sender, bounded};
 use futures_lite::future;
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{EndpointConfig, Incoming, ServerConfig, TransportConfig};
-use rcgen::{CertificateSigningRequestParams, PublicKey, PublicKeyData};
+use quinn::{ConnectionError, EndpointConfig, Incoming, ServerConfig, TransportConfig};
+use rcgen::{CertificateSigningRequestParams, PublicKeyData};
+use starling_core::access::KeyId;
 use starling_core::codec;
 use subtle::ConstantTimeEq;
 
 use super::{
-    ADDRESSES_MAX, ALPN, Application, Grant, Invitation, MESSAGE_BYTES_MAX, Reply, Request, TIMEOUT, encode,
-    truncated_hash,
+    ADDRESSES_MAX, ALPN, Application, Invitation, REQUEST_BYTES_MAX, Reply, Request, SAVED, TIMEOUT, Welcome,
+    encode, truncated_hash,
 };
+use crate::access::key_id;
 use crate::admission::Admission;
-use crate::authority::{Authority, AuthorityError};
-use crate::identity::Identity;
+use crate::latch::Latch;
 use crate::runtime::{AsyncStd, within};
-use crate::scope::Scope;
 use crate::{BindError, socket, tls};
 
 /// At this many open connections, a new one displaces the oldest of the address that has the most.
 const CONNECTIONS_MAX: usize = 64;
 
 /// Serves one invitation until it is dropped.
-#[derive(Debug)]
 pub struct Inviter {
     endpoint: quinn::Endpoint,
     invitation: Invitation,
     applicants: Receiver<Applicant>,
-    /// The key that the invitation is bound to, the name that it got, and its grant.
-    granted: Option<(PublicKey, String, Grant)>,
+    /// Binds the invitation to the key in it.
+    welcome: Option<Welcome>,
+    saved: Latch,
 }
 
 /// A newcomer that knows the secret, and waits for a reply.
@@ -41,22 +41,8 @@ pub struct Applicant {
     /// The address that its request came from.
     pub host: IpAddr,
     pub application: Application,
-    key: PublicKey,
+    pub key: KeyId,
     reply: Sender<Reply>,
-}
-
-impl Applicant {
-    /// Issues a node certificate for the applicant's key. HTTP clients can use it at `localhost` and at the
-    /// applicant's address.
-    pub fn certify(
-        &self,
-        authority: &Authority,
-        cluster: &str,
-        name: &str,
-    ) -> Result<String, AuthorityError> {
-        let hosts = crate::authority::with_local_hosts([self.host]);
-        authority.certify(&self.key, &Identity::node(cluster, name)?, &Scope::default(), &hosts)
-    }
 }
 
 impl Inviter {
@@ -82,9 +68,10 @@ impl Inviter {
                 .map_err(io_error)?;
         let port = endpoint.local_addr().map_err(io_error)?.port();
         let (queue, applicants) = bounded(1);
-        async_std::task::spawn(accept(endpoint.clone(), secret, queue));
+        let saved = Latch::default();
+        async_std::task::spawn(accept(endpoint.clone(), secret, queue, saved.clone()));
         let invitation = Invitation { secret, fingerprint, port, hosts };
-        Ok(Inviter { endpoint, invitation, applicants, granted: None })
+        Ok(Inviter { endpoint, invitation, applicants, welcome: None, saved })
     }
 
     #[must_use]
@@ -100,27 +87,32 @@ impl Inviter {
         }
     }
 
-    /// Replies to an applicant, and returns the name that it got or the reason for its refusal. `decide` returns a
-    /// name and its grant, and is called only while the invitation is unused. A refusal leaves it unused.
+    /// Replies to an applicant, and returns the name that it got or the reason for its refusal. `decide` is called only
+    /// while the invitation is unused. A refusal leaves it unused.
     pub fn answer(
         &mut self,
         applicant: &Applicant,
-        decide: impl FnOnce() -> Result<(String, Grant), String>,
+        decide: impl FnOnce() -> Reply,
     ) -> Result<String, String> {
         let accepts = |name| applicant.application.name.as_ref().is_none_or(|wanted| wanted == name);
-        let outcome = match &self.granted {
+        let reply = match &self.welcome {
             None => decide(),
-            Some((key, name, grant)) if *key == applicant.key && accepts(name) => {
-                Ok((name.clone(), grant.clone()))
+            Some(welcome) if welcome.grant.id == applicant.key && accepts(&welcome.grant.name) => {
+                Ok(welcome.clone())
             }
-            Some((_, name, _)) => {
-                Err(format!("{name} has already used this invitation; run `starling invite` for another one"))
-            }
+            Some(Welcome { grant, .. }) => Err(format!(
+                "{} has already used this invitation; run `starling invite` for another one",
+                grant.name
+            )),
         };
-        let _ = applicant.reply.try_send(outcome.clone().map(|(_, grant)| grant));
-        let (name, grant) = outcome?;
-        self.granted = Some((applicant.key.clone(), name.clone(), grant));
-        Ok(name)
+        let _ = applicant.reply.try_send(reply.clone());
+        Ok(self.welcome.insert(reply?).grant.name.clone())
+    }
+
+    /// Whether the newcomer has said that it has stored its welcome.
+    #[must_use]
+    pub fn is_saved(&self) -> bool {
+        self.saved.is_set()
     }
 }
 
@@ -143,7 +135,7 @@ fn server_config() -> Result<(ServerConfig, super::Fingerprint), Box<dyn std::er
     transport
         .max_concurrent_bidi_streams(1_u32.into())
         .max_concurrent_uni_streams(0_u32.into())
-        .receive_window((MESSAGE_BYTES_MAX as u32).into())
+        .receive_window((REQUEST_BYTES_MAX as u32).into())
         .datagram_receive_buffer_size(None);
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
     config.transport_config(Arc::new(transport));
@@ -151,24 +143,25 @@ fn server_config() -> Result<(ServerConfig, super::Fingerprint), Box<dyn std::er
 }
 
 /// Serves each connection in its own task, so that a stranger who stalls cannot keep the newcomer out.
-async fn accept(endpoint: quinn::Endpoint, secret: [u8; 16], queue: Sender<Applicant>) {
+async fn accept(endpoint: quinn::Endpoint, secret: [u8; 16], queue: Sender<Applicant>, saved: Latch) {
     let connections = Admission::default();
     while let Some(incoming) = endpoint.accept().await {
         let Some(slot) = connections.admit(incoming.remote_address().ip(), CONNECTIONS_MAX, usize::MAX)
         else {
             continue;
         };
-        let serving = within(3 * TIMEOUT, serve(incoming, secret, queue.clone()));
+        let serving = within(3 * TIMEOUT, serve(incoming, secret, queue.clone(), saved.clone()));
         async_std::task::spawn(async move { future::or(async { _ = serving.await }, slot.evicted()).await });
     }
 }
 
-async fn serve(incoming: Incoming, secret: [u8; 16], queue: Sender<Applicant>) -> Option<()> {
+async fn serve(incoming: Incoming, secret: [u8; 16], queue: Sender<Applicant>, saved: Latch) -> Option<()> {
     let connection = incoming.await.ok()?;
     let (mut sender, mut receiver) = connection.accept_bi().await.ok()?;
-    let request: Request = codec::decode_named(&receiver.read_to_end(MESSAGE_BYTES_MAX).await.ok()?).ok()?;
+    let request: Request = codec::decode_named(&receiver.read_to_end(REQUEST_BYTES_MAX).await.ok()?).ok()?;
     let reply = if bool::from(request.secret.ct_eq(&secret)) {
         let key = CertificateSigningRequestParams::from_der(&request.signing_request.into()).ok()?.public_key;
+        let key = key_id(&key.subject_public_key_info());
         let (host, (reply, replied)) = (connection.remote_address().ip().to_canonical(), bounded(1));
         queue.send(Applicant { host, application: request.application, key, reply }).await.ok()?;
         replied.recv().await.ok()?
@@ -178,6 +171,11 @@ async fn serve(incoming: Incoming, secret: [u8; 16], queue: Sender<Applicant>) -
     sender.write_all(&encode(&reply)).await.ok()?;
     sender.finish().ok()?;
     // Closing first could discard the reply.
-    connection.closed().await;
+    let closed = connection.closed().await;
+    if reply.is_ok()
+        && matches!(closed, ConnectionError::ApplicationClosed(close) if close.error_code == SAVED.into())
+    {
+        saved.set();
+    }
     Some(())
 }

@@ -1,4 +1,4 @@
-//! The side of an invitation that wants a certificate.
+//! The side of an invitation that wants its key listed.
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};
@@ -17,8 +17,8 @@ use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use thiserror::Error;
 
 use super::{
-    ALPN, Application, Fingerprint, Grant, Invitation, MESSAGE_BYTES_MAX, Reply, Request, TIMEOUT, encode,
-    truncated_hash,
+    ALPN, Application, Fingerprint, Invitation, REPLY_BYTES_MAX, Reply, Request, SAVED, TIMEOUT, Welcome,
+    encode, truncated_hash,
 };
 use crate::address::{any_port_for, explain_missing_route};
 use crate::error::{OTHER_RELEASE, is_other_protocol};
@@ -26,13 +26,13 @@ use crate::identity::NODE_SERVER_NAME;
 use crate::runtime::{AsyncStd, within};
 use crate::tls;
 
-/// Why a newcomer got no grant.
+/// Why a newcomer got no welcome.
 #[derive(Debug, Error)]
 pub enum JoinError {
     /// The secret was not sent. Holds the problem with each address.
     #[error(
-        "cannot reach the inviter: {}. An invitation expires when its `starling invite` exits, also after one \
-         peer has used it. If that command is still waiting, allow UDP to its port, or give it --advertise",
+        "cannot reach the inviter: {}. An invitation expires when its `starling invite` exits, also after a \
+         newcomer has used it. If that command is still waiting, allow UDP to its port, or give it --advertise",
         .0.join("; ")
     )]
     Unreachable(Vec<String>),
@@ -45,13 +45,9 @@ pub enum JoinError {
     Interrupted(String),
 }
 
-/// Generates a private key, as PEM.
-pub fn generate_key() -> Result<String, rcgen::Error> {
-    Ok(KeyPair::generate()?.serialize_pem())
-}
-
 /// A connection to an inviter that has proved that it has the invitation's key.
 pub struct InviterConnection {
+    endpoint: quinn::Endpoint,
     connection: quinn::Connection,
     secret: [u8; 16],
 }
@@ -62,14 +58,15 @@ impl Invitation {
         let attempts = self.addresses().map(|address| async move {
             dial(address, self.fingerprint).await.map_err(|problem| format!("{address}: {problem}"))
         });
-        let connection = first_success(attempts, || async_io::Timer::after(NEXT_ADDRESS_AFTER)).await;
-        Ok(InviterConnection { connection: connection.map_err(JoinError::Unreachable)?, secret: self.secret })
+        let dialled = first_success(attempts, || async_io::Timer::after(NEXT_ADDRESS_AFTER)).await;
+        let (endpoint, connection) = dialled.map_err(JoinError::Unreachable)?;
+        Ok(InviterConnection { endpoint, connection, secret: self.secret })
     }
 }
 
 impl InviterConnection {
     /// Sends the secret and the public half of `key`. Save the key first: the invitation then works for no other.
-    pub async fn apply(self, key: &str, application: Application) -> Result<Grant, JoinError> {
+    pub async fn apply(&self, key: &str, application: Application) -> Result<Welcome, JoinError> {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::BadKey)?;
         match within(2 * TIMEOUT, self.exchange(&key, application)).await {
             Some(Ok(reply)) => reply.map_err(JoinError::Refused),
@@ -78,16 +75,25 @@ impl InviterConnection {
         }
     }
 
+    /// Tells the inviter that the welcome is stored.
+    pub async fn confirm(self) {
+        self.connection.close(SAVED.into(), b"");
+        within(TIMEOUT, self.endpoint.wait_idle()).await;
+    }
+
     async fn exchange(&self, key: &KeyPair, application: Application) -> Result<Reply, Box<dyn Error>> {
         let signing_request = CertificateParams::default().serialize_request(key)?.der().to_vec();
         let (mut sender, mut receiver) = self.connection.open_bi().await?;
         sender.write_all(&encode(&Request { secret: self.secret, signing_request, application })).await?;
         sender.finish()?;
-        Ok(codec::decode_named(&receiver.read_to_end(MESSAGE_BYTES_MAX).await?)?)
+        Ok(codec::decode_named(&receiver.read_to_end(REPLY_BYTES_MAX).await?)?)
     }
 }
 
-async fn dial(address: SocketAddr, fingerprint: Fingerprint) -> Result<quinn::Connection, Box<dyn Error>> {
+async fn dial(
+    address: SocketAddr,
+    fingerprint: Fingerprint,
+) -> Result<(quinn::Endpoint, quinn::Connection), Box<dyn Error>> {
     let provider = tls::crypto_provider();
     let verifier = PinnedKey { fingerprint, algorithms: provider.signature_verification_algorithms };
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
@@ -105,7 +111,7 @@ async fn dial(address: SocketAddr, fingerprint: Fingerprint) -> Result<quinn::Co
         Some(Err(ConnectionError::TransportError(_))) => {
             Err("its key does not match this invitation, so the secret was not sent".into())
         }
-        Some(connection) => Ok(connection?),
+        Some(connection) => Ok((endpoint, connection?)),
         None if address.ip().is_loopback() => {
             Err("no response (a loopback address works only on the inviter's machine)".into())
         }

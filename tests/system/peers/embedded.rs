@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use starling::client::{AdminRequest, Authority, Level, Name};
-use starling::node::{Node, Options};
+use starling::node::{ErrorKind, Node, Options};
 
 use super::assert_says;
-use super::invitations::Machine;
+use super::machine::Machine;
 use crate::program::{PATIENCE, Place, eventually, is_in_own_network, wait};
 
 static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| Authority::create("test").unwrap());
@@ -46,7 +46,9 @@ async fn nodes_share_a_process_under_tokio_and_release_their_directory_and_port(
     let client = n3.client().await.unwrap();
     client.set("fruit", "apple").w(Level::All).deadline(PATIENCE).await.unwrap();
     assert!(!handles_signals());
-    assert_says(&Node::start(options(&place, "n1")).await.unwrap_err().to_string(), "is in use");
+    assert_eq!(Node::start(options(&place, "n1")).await.unwrap_err().kind(), ErrorKind::DirectoryInUse);
+    let taken = options(&place, "n4").listen(n1.address());
+    assert_eq!(Node::start(taken).await.unwrap_err().kind(), ErrorKind::Listen);
 
     let address = n3.address();
     n3.stop().await.unwrap();
@@ -69,10 +71,10 @@ async fn nodes_share_a_process_under_tokio_and_release_their_directory_and_port(
 
 #[test]
 fn embedded_node_joins_by_invitation_and_learns_that_it_was_removed() {
-    let ((first, _n1), place) = (Machine::first(), Place::new());
-    let options = || Options::new(place.path("data")).listen("127.0.0.1:0");
+    let ((first, n1), place) = (Machine::first(), Place::new());
+    let options = || Options::new(place.path("data")).listen("127.0.0.1:0").name("inside");
     assert_says(&wait(Node::start(options().invite("starling1-abc"))).unwrap_err().to_string(), "truncated");
-    let invite = first.invite(&["--name", "inside"]);
+    let invite = first.invite(&[]);
     let text = invite.text();
     assert!(!format!("{:?}", options().invite(&text)).contains(&text[10..30]));
     let node = wait(start(options().invite(&text)));
@@ -82,7 +84,12 @@ fn embedded_node_joins_by_invitation_and_learns_that_it_was_removed() {
     let node = wait(start(options().invite(&text)));
     wait(wait(node.client()).unwrap().set("fruit", "apple")).unwrap();
     eventually("the node is admitted", || first.place.run(&["members", "add", "inside"]).code == Some(0));
-    first.place.run(&["members", "leave", "inside"]).ok();
+    let mut create = place.command(&["token", "create", "ci"]);
+    create.env("STARLING_CONFIG_DIR", place.path("data"));
+    let token = Place::run_command(create, "").ok().out;
+    assert!(super::machine::accepts(&n1, token.trim()));
+    first.run("members leave inside --revoke-issued").ok();
+    assert!(!super::machine::accepts(&n1, token.trim()));
     assert!(wait(node.failed()).is_superseded());
     let another = first.invite(&[]);
     assert_says(
@@ -90,4 +97,32 @@ fn embedded_node_joins_by_invitation_and_learns_that_it_was_removed() {
         "has left the cluster",
     );
     assert_eq!(first.place.run(&["get", "fruit"]).ok().out, "apple\n");
+}
+
+#[test]
+fn node_keeps_a_relative_directory_and_a_drop_does_not_stall_the_only_executor_thread() {
+    // Both settings belong to the whole process, so the test runs again in its own.
+    const THREADS: &str = "ASYNC_STD_THREAD_COUNT";
+    let place = Place::new();
+    if std::env::var(THREADS).as_deref() != Ok("1") {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", std::thread::current().name().unwrap()]).env(THREADS, "1");
+        return assert_says(&Place::run_command(command, "").ok().out, "1 passed");
+    }
+    std::env::set_current_dir(place.path("")).unwrap();
+    let credentials = AUTHORITY.issue_node("embedded", "n1").unwrap().credentials().unwrap();
+    let options = Options::new("data").listen("127.0.0.1:0").advertise("localhost").credentials(credentials);
+    std::env::set_current_dir("/").unwrap();
+    wait(async_std::task::spawn(async move {
+        let node = start(options.clone()).await;
+        node.client().await.unwrap().set("fruit", "apple").await.unwrap();
+        let address = node.address();
+        drop(node);
+        // The node needs this thread in order to stop, so it still has its port if the drop has not waited for that.
+        assert!(UdpSocket::bind(address).is_err());
+        let node = start(options).await;
+        assert_eq!(node.client().await.unwrap().get("fruit").await.unwrap().values(), ["apple"]);
+        node.stop().await.unwrap();
+    }));
+    assert!(place.path("data/format").exists());
 }

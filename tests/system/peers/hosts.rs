@@ -6,6 +6,8 @@ use std::process::{Command, Stdio};
 
 use crate::program::{Node, Place, Process, Ran, is_installed};
 
+pub(super) const NFT: &str = "/usr/sbin/nft";
+
 /// The namespace of the bridge, inside a user namespace that owns all hosts.
 pub(super) struct Network(Process);
 
@@ -74,6 +76,27 @@ impl Network {
         host.move_to(number);
         host
     }
+
+    /// Adds a router at 192.0.2.N, and `hostN` behind it. All homes have the same private addresses. The router drops
+    /// unsolicited packets, and with `random_ports` it picks another port for each destination.
+    pub(super) fn home(&self, number: u8, random_ports: bool) -> (Host, Host) {
+        let (router, mut command) = (self.host(number), enter(&self.0));
+        command.args(["unshare", "--net", "--uts"]);
+        let namespaces = hold(command, &format!("hostname host{number}; ip link set lo up"));
+        let (pid, mode) = (namespaces.0.id(), if random_ports { "fully-random" } else { "" });
+        let script = format!(
+            "ip link add inside type veth peer name eth0 netns {pid}; ip address add 192.168.0.1/24 dev inside
+             ip link set inside up; echo 1 > /proc/sys/net/ipv4/ip_forward; {NFT} 'add table ip home
+             add chain ip home out {{ type nat hook postrouting priority 100; }}; add rule ip home out oifname eth0 masquerade {mode}
+             add chain ip home in {{ type filter hook input priority 0; }}; add rule ip home in iifname eth0 ct state new drop'"
+        );
+        shell(&router.namespaces, &script);
+        shell(
+            &namespaces,
+            "ip address add 192.168.0.2/24 dev eth0; ip link set eth0 up; ip route add default via 192.168.0.1",
+        );
+        (Host { namespaces, home: Place::new() }, router)
+    }
 }
 
 impl Host {
@@ -87,10 +110,14 @@ impl Host {
 
     /// A command line that begins with `starling`, as the host's user would run it.
     pub(super) fn command(&self, line: &str) -> Command {
-        let mut command = enter(&self.namespaces);
+        let mut command = self.program(env!("CARGO_BIN_EXE_starling"));
+        command.args(line.strip_prefix("starling").unwrap().split_whitespace());
         command
-            .arg(env!("CARGO_BIN_EXE_starling"))
-            .args(line.strip_prefix("starling").unwrap().split_whitespace());
+    }
+
+    pub(super) fn program(&self, program: &str) -> Command {
+        let mut command = enter(&self.namespaces);
+        command.arg(program);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", self.home.path(""));
         command.current_dir(self.home.path(""));
         command

@@ -1,85 +1,15 @@
-//! Invitations that go wrong, and those for existing members. Each machine is a configuration directory and a
-//! loopback port.
+//! Invitations that go wrong, and those for existing members.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 use std::time::Duration;
 
-use starling::transport::invitation::{Application, Invitation, generate_key};
-use x509_parser::extensions::GeneralName;
+use starling::transport::authority::cluster_ca::generate_key;
+use starling::transport::invitation::{Application, Invitation};
 
+use super::machine::Machine;
 use super::{Invite, assert_says, wait_for_log};
-use crate::program::{Node, Place, Ran, eventually, free_address, wait};
-
-pub(super) struct Machine {
-    pub(super) place: Place,
-    pub(super) address: String,
-}
-
-impl Machine {
-    pub(super) fn new() -> Machine {
-        Machine { place: Place::new(), address: free_address().to_string() }
-    }
-
-    /// A machine with the CA, and its node n1.
-    pub(super) fn first() -> (Machine, Node) {
-        let place = Place::new();
-        let (node, address) = place.lone_node();
-        place.write("config/client.toml", format!("connect = '{address}'").as_bytes());
-        (Machine { place, address }, node)
-    }
-
-    pub(super) fn invite(&self, flags: &[&str]) -> Invite {
-        Invite::start(self.place.command(&[&["invite", "--port", "0"], flags].concat()))
-    }
-
-    fn node(&self, flags: &[&str]) -> Command {
-        self.place.command(
-            &[&["node", "--data", &self.place.text("data"), "--listen", &self.address], flags].concat(),
-        )
-    }
-
-    fn start(&self, flags: &[&str]) -> Node {
-        Node::spawn(self.node(flags))
-    }
-
-    fn fail_to_start(&self, flags: &[&str]) -> Ran {
-        Place::run_command(self.node(flags), "")
-    }
-
-    /// Joins with an invitation for this name, and returns what the inviter printed too.
-    fn join(&self, inviter: &Machine, name: &str) -> (Node, Ran) {
-        let invite = inviter.invite(&["--name", name]);
-        let node = self.start(&["--invite", &invite.text()]);
-        wait_for_log(&node, "serving");
-        (node, invite.finish().ok())
-    }
-
-    fn files(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.place.path("data")).into_iter().flatten();
-        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| name != "lock").collect()
-    }
-
-    fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.place.path("data").join(file)).unwrap()
-    }
-
-    fn wait_for_three(&self) {
-        assert_says(&self.place.run(&["status", "--wait", "2m"]).ok().out, "3 of 3 nodes up");
-    }
-
-    fn member_ids(&self) -> Vec<String> {
-        self.place
-            .run(&["members", "--json"])
-            .ok()
-            .json_lines()
-            .iter()
-            .map(|line| line["id"].to_string())
-            .collect()
-    }
-}
+use crate::program::{Node, eventually, wait};
 
 #[test]
 fn bad_invitations_are_explained_and_write_nothing() {
@@ -122,10 +52,11 @@ fn refusals_leave_the_invitation_unused() {
     foreign.fail_to_start(&["--invite", &text]).failed(1, "in use by another process");
     drop(other_node);
     let before = foreign.files();
-    foreign.fail_to_start(&["--invite", &text]).failed(1, "data belongs to another cluster");
+    foreign.fail_to_start(&["--invite", &text]).failed(1, "but the node is set up for");
     assert_eq!(foreign.files(), before);
     newcomer.fail_to_start(&["--invite", &text, "--name", "n1"]).failed(1, "starling invite --name n1");
     newcomer.fail_to_start(&["--invite", &text, "--cluster", "prod"]).failed(1, "is for cluster starling");
+    newcomer.run(&format!("login {text}")).failed(1, "the invitation is for a peer");
     assert_eq!(newcomer.files(), [""; 0]);
 
     let mut command = newcomer.node(&["--name", "n2"]);
@@ -138,21 +69,14 @@ fn refusals_leave_the_invitation_unused() {
         fs::metadata(newcomer.place.path("data/peer.key")).unwrap().permissions().mode() & 0o777,
         0o600
     );
-    let pem = x509_parser::pem::parse_x509_pem(newcomer.read("peer.pem").as_bytes()).unwrap().1;
-    let certificate = pem.parse_x509().unwrap();
-    let names = &certificate.subject_alternative_name().unwrap().unwrap().value.general_names;
-    assert!(names.contains(&GeneralName::DNSName("localhost")), "{names:?}");
-
+    // Each cluster has its own CA, and knows nothing of the other's keys.
+    let _other_node = foreign.start(&[]);
+    foreign.run(&format!("get fruit --connect {}", first.address)).failed(1, "untrusted CA");
+    let [ca, cert, key] = [(&first, "ca.pem"), (&foreign, "peer.pem"), (&foreign, "peer.key")]
+        .map(|(machine, file)| machine.file(file));
     foreign
-        .place
-        .run(&["invite", "--connect", &first.address])
-        .failed(1, "Only the key of the cluster's CA can invite");
-    // With the CA's directory, any machine can invite.
-    let authority = first.place.text("config/authority");
-    foreign
-        .invite(&["--connect", &first.address, "--authority", &authority, "--ttl", "1ms"])
-        .finish()
-        .failed(1, "expired");
+        .run(&format!("get fruit --connect {} --ca {ca} --cert {cert} --key {key}", first.address))
+        .failed(1, "not in the cluster's access list");
 }
 
 #[test]
@@ -160,12 +84,12 @@ fn newcomer_that_lost_the_reply_resumes_and_no_other_key_can_use_its_invitation(
     let ((first, _n1), newcomer, latecomer) = (Machine::first(), Machine::new(), Machine::new());
     let invite = first.invite(&[]);
     let (text, key) = (invite.text(), generate_key().unwrap());
-    let application =
-        Application { name: None, default_name: "early".into(), cluster: None, stored_ids: None };
-    wait(wait(text.parse::<Invitation>().unwrap().connect()).unwrap().apply(&key, application)).unwrap();
-    // This is what a crash leaves while the grant is being saved.
+    let application = Application { default_name: "early".into(), ..Application::default() };
+    let invitation: Invitation = text.parse().unwrap();
+    wait(wait(invitation.connect()).unwrap().apply(&key, application)).unwrap();
+    // This is what a crash leaves while the welcome is being saved.
     fs::create_dir(newcomer.place.path("data")).unwrap();
-    newcomer.place.write("data/peer.key", key.as_bytes());
+    newcomer.place.write(&format!("data/invitation-{}.key", invitation.id()), key.as_bytes());
     newcomer.place.write("data/.peer.pem.new", b"-----BEGIN CERT");
 
     latecomer.fail_to_start(&["--invite", &text]).failed(1, "early has already used this invitation");
@@ -181,7 +105,7 @@ fn newcomer_that_is_killed_at_any_step_joins_once() {
     let ((first, _n1), newcomer) = (Machine::first(), Machine::new());
     let invite = first.invite(&[]);
     let flags = ["--invite", &invite.text()];
-    for file in ["lock", "peer.key", "ca.pem", "peer.pem", "peer.toml", "format", "cluster"] {
+    for file in ["lock", "access.toml", "peer.key", "peer.pem", "ca.pem", "peer.toml", "format", "cluster"] {
         let _killed = newcomer.start(&flags);
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
         // The steps are too close together for `eventually`.
@@ -198,7 +122,7 @@ fn newcomer_that_is_killed_at_any_step_joins_once() {
 }
 
 #[test]
-fn member_is_renewed_rebuilt_and_recovered_under_its_name() {
+fn member_gets_a_new_key_and_is_rebuilt_and_recovered_under_its_name() {
     let ((first, _n1), second, third) = (Machine::first(), Machine::new(), Machine::new());
     let ((n2, _), (_n3, _)) = (second.join(&first, "n2"), third.join(&first, "n3"));
     first.wait_for_three();
@@ -211,18 +135,19 @@ fn member_is_renewed_rebuilt_and_recovered_under_its_name() {
     };
 
     drop(n2);
-    let (certificate, without_consent) = (second.read("peer.pem"), first.invite(&[]));
+    let (key, without_consent) = (second.read("peer.key"), first.invite(&[]));
     second.fail_to_start(&["--invite", &without_consent.text()]).failed(1, "the name n2 is taken");
     let for_another = first.invite(&["--name", "n3"]);
     second
         .fail_to_start(&["--invite", &for_another.text()])
         .failed(1, "is for n3, but the node's name is n2");
-    assert_eq!(second.read("peer.pem"), certificate);
+    assert_eq!(second.read("peer.key"), key);
     let (n2, invited) = second.join(&first, "n2");
     assert_says(&invited.err, "Stop n2 if it is running");
-    assert_ne!(second.read("peer.pem"), certificate);
+    assert_ne!(second.read("peer.key"), key);
     assert!(!n2.log().contains("previous identity") && !second.read("peer.toml").contains("recover"));
     is_whole_again();
+    eventually("the old key is revoked", || first.run("access list").ok().out.matches("n2 ").count() == 1);
 
     drop(n2);
     fs::remove_dir_all(second.place.path("data")).unwrap();
@@ -231,12 +156,12 @@ fn member_is_renewed_rebuilt_and_recovered_under_its_name() {
     is_whole_again();
 
     drop(n2);
-    let certificate = second.read("peer.pem");
+    let key = second.read("peer.key");
     second.place.write("data/format", b"starling-data 13 00 00\n");
     second.fail_to_start(&[]).failed(1, "--recover");
     let n2 = second.start(&["--recover"]);
     wait_for_log(&n2, "serving");
     is_whole_again();
     assert!(second.place.path("data/lost-1/log").exists());
-    assert_eq!(second.read("peer.pem"), certificate);
+    assert_eq!(second.read("peer.key"), key);
 }

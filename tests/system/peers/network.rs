@@ -34,6 +34,7 @@ fn cluster_from_the_readme_survives_new_addresses_and_the_loss_of_its_first_peer
     };
     let peer1 = host1.start(first);
     wait_for_log(&peer1, "serving");
+    wait_for_log(&peer1, "now use this peer");
 
     let invitation = Invite::start(host1.command(invite));
     let (join2, secret) = (invitation.line.clone(), invitation.text());
@@ -46,9 +47,8 @@ fn cluster_from_the_readme_survives_new_addresses_and_the_loss_of_its_first_peer
     wait_for_log(&peer2, "a third node is needed");
     assert!(!peer2.log().contains(&secret[10..30]) && !invited.err.contains(&secret[10..30]));
     host2.run(set).ok();
-    host2.run("starling invite").failed(1, "run `starling invite` on host1");
 
-    let invitation = Invite::start(host1.command(invite));
+    let invitation = Invite::start(host2.command(invite));
     let invited_at = Instant::now();
     let peer3 = host3.start(&invitation.line);
     assert_says(&invitation.finish().ok().out, "survives the loss of any one");
@@ -63,25 +63,27 @@ fn cluster_from_the_readme_survives_new_addresses_and_the_loss_of_its_first_peer
 
     drop(peer3);
     host3.move_to(33);
-    let _peer3 = host3.start("starling node --data cluster");
+    let _peer3 = host3.start("starling node");
     eventually("the stopped peer has moved", || reaches(&host1, "host3-", "192.0.2.33:7400"));
     assert_says(&host2.run("starling members ok-to-stop 192.0.2.1 --wait 2m").ok().out, "can be stopped");
 
-    // The first peer is host2's only seed, and the invitation has expired.
+    // The invitation has expired.
     drop((peer1, peer2));
     let _peer2 = host2.start(&join2);
     eventually("two peers serve", || host2.run("starling get fruit").out == "apple\n");
     eventually("two peers accept writes", || host3.run("starling set fruit pear").code == Some(0));
     assert_eq!(host2.run("starling get fruit --connect 192.0.2.33").ok().out, "pear\n");
 
-    let peer1 = host1.start("starling node --data cluster");
+    let peer1 = host1.start("starling node");
     assert_says(&host1.run("starling status --wait 2m").ok().out, "3 of 3 nodes up");
 
     let members = host1.run("starling members --json").json_lines();
     drop(peer1);
-    std::fs::remove_dir_all(host1.home.path("cluster")).unwrap();
+    std::fs::remove_dir_all(host1.home.path(".local/share/starling/peer")).unwrap();
+    host1.run("starling node").failed(1, "starling invite --name NAME");
     let name = members[0]["node"].as_str().unwrap();
-    let peer1 = host1.start(&format!("{first} --recover --name {name} --seed 192.0.2.22"));
+    let invitation = Invite::start(host3.command(&format!("{invite} --name {name}")));
+    let peer1 = host1.start(&invitation.line);
     wait_for_log(&peer1, "rebuild complete");
     eventually("all replicas respond", || host1.run("starling get fruit --r all --latest").out == "pear\n");
 }
@@ -104,15 +106,16 @@ fn peer_remembers_its_flags_and_yields_to_other_connections() {
     }
     assert!(!std::fs::read_to_string(host.home.path("cluster/peer.toml")).unwrap().contains("faults"));
 
-    let throwaway = host.start("starling node --data test --listen 0.0.0.0:7700");
+    let throwaway = host.start("starling node --new --data test --listen 0.0.0.0:7700");
     wait_for_log(&throwaway, "now use this peer");
     wait_for_log(&host.start("starling node --data cluster"), "do not use this peer by default");
     drop(throwaway);
     wait_for_log(&host.start("starling node --data cluster"), "now use this peer");
 
-    let plain = host.start("starling node --data plain");
-    wait_for_log(&plain, "now use this node");
-    host.run("starling set owner plain").ok();
+    host.run("starling node --data plain").failed(1, "--found 1");
+    let plain = host.start("starling node --data plain --found 1");
+    wait_for_log(&plain, "serving");
+    host.run("starling set owner plain --connect 7400").ok();
     assert!(!host.home.path("plain/peer.toml").exists());
 
     host.home.write(".config/starling/client.toml", b"connect = '7400'");
@@ -123,10 +126,10 @@ fn peer_remembers_its_flags_and_yields_to_other_connections() {
 }
 
 #[test]
-fn first_peer_does_not_replace_its_ca_or_its_cluster_by_accident() {
+fn peer_of_the_development_ca_does_not_replace_its_ca_or_its_cluster_by_accident() {
     let Some(network) = Network::new() else { return };
     let host = network.host(1);
-    let peer = host.start("starling node --data cluster --listen 0.0.0.0");
+    let peer = host.start("starling node --data cluster --listen 0.0.0.0 --found 1");
     wait_for_log(&peer, "now use this peer");
     drop(peer);
     let authority = host.home.path(".config/starling/authority");
@@ -139,6 +142,19 @@ fn first_peer_does_not_replace_its_ca_or_its_cluster_by_accident() {
     std::fs::create_dir(host.home.path("empty")).unwrap();
     std::fs::copy(host.home.path("cluster/peer.toml"), host.home.path("empty/peer.toml")).unwrap();
     host.run("starling node --data empty").failed(1, "add --recover --seed HOST");
+}
+
+#[test]
+fn first_peer_on_a_wildcard_address_has_a_cluster_of_its_own() {
+    let Some(network) = Network::new() else { return };
+    let (host1, host2) = (network.host(1), network.host(2));
+    let _peer1 = host1.start("starling node --data cluster --listen 0.0.0.0");
+    host1.run("starling status --wait 1m").ok();
+    let invitation = Invite::start(host1.command("starling invite"));
+    let _peer2 = host2.start(&format!("starling node --data cluster --invite {}", invitation.text()));
+    assert!(!invitation.finish().ok().err.contains("new credentials"));
+    host2.run("starling set fruit apple").ok();
+    assert!(!host1.home.path(".config/starling/authority").exists());
 }
 
 #[test]

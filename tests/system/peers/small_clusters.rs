@@ -43,16 +43,15 @@ fn wait_covers_nodes_that_will_be_admitted_and_warns_of_the_others() {
     cluster.members(&["leave", "127.0.0.1:1"]).failed(1, "has no node 127.0.0.1:1");
 }
 
-/// As behind NAT, the new nodes advertise addresses at which nobody reaches them.
+/// As behind NAT, the new node advertises an address at which nobody reaches it.
 #[test]
-fn wait_does_not_pass_while_nodes_that_only_dial_out_are_joining() {
-    let mut cluster = Cluster::of(1);
-    let _nodes = [1, 2].map(|index| {
-        cluster.addresses.push(free_address().to_string());
-        cluster.start(index, &["--advertise", &free_address().to_string()])
-    });
-    wait_for_members(&cluster, 3);
-    run(&cluster, "status --wait 1ms --deadline 200ms").failed(1, "gave up");
+fn node_that_only_dials_out_is_asked_through_its_peers() {
+    let mut cluster = Cluster::of(3);
+    cluster.addresses.push(free_address().to_string());
+    let _n4 = cluster.start(3, &["--advertise", &free_address().to_string()]);
+    wait_for_members(&cluster, 4);
+    assert_says(&run(&cluster, "status --wait 2m").ok().out, "4 of 4 nodes up");
+    assert_says(&run(&cluster, "members ok-to-stop n1 --wait 2m").ok().out, "can be stopped");
 }
 
 #[test]
@@ -61,7 +60,7 @@ fn node_that_has_just_died_is_not_taken_for_one_behind_nat() {
     run(&cluster, "status --wait 2m").ok();
     drop(cluster.nodes.pop());
     let status = run(&cluster, "status --deadline 500ms").ok().out;
-    assert!(!status.contains("its peers reach it") && !status.contains("3 of 3 nodes up"), "{status}");
+    assert!(status.contains("2 of 3 nodes up"), "{status}");
 }
 
 #[test]

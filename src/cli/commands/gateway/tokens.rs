@@ -28,5 +28,8 @@ pub(super) fn follow(
         *shared.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(())
     });
-    (Box::new(move |token| access_of(&tokens.read().unwrap_or_else(PoisonError::into_inner), token)), watch)
+    (
+        Box::new(move |token| access_of(&tokens.read().unwrap_or_else(PoisonError::into_inner), None, token)),
+        watch,
+    )
 }

@@ -1,85 +1,128 @@
-//! The cluster that a peer is invited into: its CA, its members, and the checks on an applicant.
+//! The cluster that a peer or client is invited into, and the checks on an applicant.
 
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::net::{IpAddr, SocketAddr};
 
 use futures_lite::future::block_on;
-use starling_client::{Client, ConnectOptions, Incarnation, MemberView, Name, NodeId, Phase};
-use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
+use starling_client::{Incarnation, MemberView, Name, NodeId, Phase, Topology};
+use starling_core::access::{Grant, Kind, Rights};
+use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::RingRequest;
-use starling_node::peer::Peer;
-use starling_server::machine;
-use starling_transport::address::any_port_for;
-use starling_transport::authority::development_directory;
-use starling_transport::invitation::{Applicant, Grant};
-use starling_transport::{
-    Authority, ConnectError, Credentials, Endpoint, EndpointOptions, Identity, Protocol, Role,
-};
+use starling_transport::invitation::{Applicant, Application, Welcome};
 
 use crate::args::connection::ConnectionArgs;
-use crate::args::connector::Connector;
-use crate::args::default_peer;
+use crate::args::connector::member_addresses;
+use crate::cluster::access::Access;
+use crate::commands::access::NEW_CREDENTIALS;
 use crate::failure::Failure;
-
-/// How many members a peer gets as its seeds. It learns of the others by gossip.
-const SEED_MEMBERS_MAX: usize = 3;
 
 /// One start of a node.
 pub(super) type Run = (NodeId, Incarnation);
 
+/// Whom an invitation is for.
+pub(super) enum Invitee {
+    Peer(Option<Name>),
+    Client(Name, Rights),
+}
+
 pub(super) struct Cluster {
-    pub(super) name: String,
-    pub(super) authority_directory: PathBuf,
-    authority: Authority,
-    pub(super) connector: Connector,
-    pub(super) client: Client,
+    pub(super) access: Access,
+    /// The addresses of this machine's peer.
+    pub(super) own_addresses: Vec<SocketAddr>,
+    name: String,
+    invitee: Invitee,
+    /// That peer's port at the hosts that `--advertise` names, since the newcomer may reach no other address.
+    extra_seeds: Vec<SocketAddr>,
 }
 
 impl Cluster {
-    /// Connects with a certificate from the CA itself, which proves that the cluster trusts that CA.
+    /// Connects with the key of this machine's peer. A lone node that has no access list gets one.
     pub(super) fn connect(
-        authority: Option<PathBuf>,
-        connection: ConnectionArgs,
+        connection: &ConnectionArgs,
+        invitee: Invitee,
+        hosts: &[IpAddr],
     ) -> Result<Cluster, Failure> {
-        let directory = authority.map_or_else(development_directory, Ok).map_err(Failure::failed)?;
-        if !directory.join("ca.key").exists() {
-            return Err(elsewhere(&format!("there is no CA key in {}", directory.display())));
+        let mut access = Access::connect(connection)?;
+        let is_lone =
+            access.client.members().iter().filter(|member| member.entry.phase < Phase::RETIRED).count() == 1;
+        if is_lone && matches!(access.ask(AccessRequest::Show), Ok(AccessAnswer::Convertible { .. })) {
+            access = access.enable()?;
+            eprintln!("The node now has an access list, so its {NEW_CREDENTIALS}.\n");
         }
-        let authority = Authority::load(&directory).map_err(Failure::failed)?;
-        let issued = authority.issue_client("invite", Role::Admin).map_err(Failure::failed)?;
-        let mut options = ConnectOptions::new(
-            connection.or_defaults()?.seeds()?,
-            issued.credentials().map_err(Failure::failed)?,
-        );
-        options.deadlines.request = Duration::from_secs(2);
-        let name = ask_cluster_name(&options.seeds, &options.credentials, &directory)?;
-        let connector = Connector::from(options);
-        let client = connector.connect().map_err(Failure::failed)?;
-        Ok(Cluster { name, authority_directory: directory, authority, connector, client })
+        let (list, members) = (access.list()?, access.client.members());
+        let own = access
+            .own_peer()
+            .and_then(|own| Some(named(&members, own.as_str()).next()?.entry.addresses.clone()));
+        let own_addresses =
+            own.ok_or_else(|| Failure::failed("only a peer can invite: run this on a peer's machine"))?;
+        if let Invitee::Client(name, _) = &invitee
+            && list.valid().values().any(|grant| grant.name == name.as_str())
+        {
+            return Err(Failure::Failed(format!(
+                "the name {name} is taken: choose another, or run `starling access revoke {name}`"
+            )));
+        }
+        let ports = own_addresses.first().map(SocketAddr::port);
+        let extra_seeds =
+            ports.iter().flat_map(|port| hosts.iter().map(|host| SocketAddr::new(*host, *port))).collect();
+        Ok(Cluster { access, own_addresses, name: list.cluster, invitee, extra_seeds })
     }
 
     pub(super) fn has_member(&self, name: &Name) -> bool {
-        named(&self.client.members(), name.as_str()).next().is_some()
+        named(&self.access.client.members(), name.as_str()).next().is_some()
     }
 
     /// Whether a node with this name is reachable, and has started since `earlier_runs`.
     pub(super) fn has_new_run(&self, name: &str, earlier_runs: &[Run]) -> bool {
         let is_new = |member: &MemberView| member.reachable && !earlier_runs.contains(&run_of(member));
-        block_on(self.client.topology()).is_ok_and(|topology| named(&topology.members, name).any(is_new))
+        block_on(self.access.client.topology())
+            .is_ok_and(|topology| named(&topology.members, name).any(is_new))
     }
 
-    /// Decides an applicant's name and grant, or why it is refused. `invited` is the name that the invitation is for.
-    /// `earlier_runs` is set to the runs that are known under the granted name.
+    /// Has an applicant's key listed, or says why it is refused. `earlier_runs` is set to the runs that are known under its
+    /// name.
     pub(super) fn decide(
         &self,
         applicant: &Applicant,
-        invited: Option<&Name>,
         earlier_runs: &mut Vec<Run>,
-    ) -> Result<(String, Grant), String> {
-        let wanted = &applicant.application;
-        let topology = block_on(self.client.topology())
+    ) -> Result<Welcome, String> {
+        let text = |failure| if let Failure::Failed(text) = failure { text } else { String::new() };
+        let mut topology = block_on(self.access.client.topology())
             .map_err(|error| format!("the cluster is not responding ({error}); try again"))?;
+        let (name, kind) = match (&self.invitee, applicant.application.is_client) {
+            (Invitee::Client(..), false) => {
+                return Err("the invitation is for a client: use `starling login`".to_owned());
+            }
+            (Invitee::Peer(_), true) => {
+                return Err("the invitation is for a peer: use `starling node --invite`".to_owned());
+            }
+            (Invitee::Client(name, rights), true) => (name.clone(), Kind::Client(rights.clone())),
+            (Invitee::Peer(invited), false) => {
+                let name = self.name_peer(&applicant.application, invited.as_ref(), &topology)?;
+                let list = self.access.list().map_err(text)?;
+                let is_replaced =
+                    |grant: &&Grant| invited.is_some() && grant.name == name.as_str() && grant.is_peer();
+                let replaces = list.valid().into_values().filter(is_replaced).map(|grant| grant.id);
+                (name.clone(), Kind::Peer { replaces: replaces.filter(|id| *id != applicant.key).collect() })
+            }
+        };
+        *earlier_runs = Vec::from_iter(named(&topology.members, name.as_str()).map(run_of));
+        let grant = Grant::new(applicant.key, name.as_str(), kind);
+        let list = self.access.list_after(AccessRequest::Grant(grant.clone())).map_err(text)?;
+        let ca =
+            list.ca().ok_or("the cluster has no CA yet: run `starling access enable`")?.certificate.clone();
+        topology.members.retain(|member| member.entry.name != name);
+        topology.members.sort_by_key(|member| !member.reachable);
+        let seeds = [self.extra_seeds.clone(), member_addresses(&topology.members)].concat();
+        Ok(Welcome { ca, grant, peers: list.peers_only(), seeds, is_member: !earlier_runs.is_empty() })
+    }
+
+    /// `invited` is the name that the invitation is for.
+    fn name_peer(
+        &self,
+        wanted: &Application,
+        invited: Option<&Name>,
+        topology: &Topology,
+    ) -> Result<Name, String> {
         if let Some(other) = wanted.cluster.as_ref().filter(|other| **other != self.name) {
             return Err(format!(
                 "the invitation is for cluster {}, but the node is set up for {other:?}",
@@ -87,7 +130,7 @@ impl Cluster {
             ));
         }
         if let Some((cluster, node)) = wanted.stored_ids {
-            let ring = block_on(self.client.ring(None, RingRequest::QUESTION));
+            let ring = block_on(self.access.client.ring(None, RingRequest::QUESTION));
             let advice = "give it an empty directory with --data";
             if Some(cluster) != topology.cluster {
                 return Err(format!(
@@ -105,36 +148,18 @@ impl Cluster {
             }
             (own, invited) => own.or(invited.cloned()).map_or_else(|| Name::new(&wanted.default_name), Ok)?,
         };
-        *earlier_runs = Vec::from_iter(named(&topology.members, name.as_str()).map(run_of));
-        let is_member = !earlier_runs.is_empty();
-        if is_member && invited.is_none() {
+        if invited.is_none() && named(&topology.members, name.as_str()).next().is_some() {
             return Err(format!(
-                "the name {name} is taken. To renew that member's certificate or rebuild its disk, use an \
-                 invitation from `starling invite --name {name}`"
+                "the name {name} is taken. To replace that member's key or rebuild its disk, use an invitation from \
+                 `starling invite --name {name}`"
             ));
         }
-        let is_seed = |member: &&MemberView| member.entry.name != name && member.entry.phase < Phase::RETIRED;
-        let mut others = Vec::from_iter(topology.members.iter().filter(is_seed));
-        others.sort_by_key(|member| !member.reachable);
-        let grant = Grant {
-            ca: self.authority.certificate_pem().to_owned(),
-            certificate: applicant
-                .certify(&self.authority, &self.name, name.as_str())
-                .map_err(|error| error.to_string())?,
-            seeds: others
-                .iter()
-                .take(SEED_MEMBERS_MAX)
-                .flat_map(|member| member.entry.addresses.clone())
-                .collect(),
-            is_member,
-            inviter: machine::name(),
-        };
-        Ok((name.into(), grant))
+        Ok(name)
     }
 }
 
 /// The name of a node that has left the cluster is free again.
-fn named<'a>(members: &'a [MemberView], name: &'a str) -> impl Iterator<Item = &'a MemberView> {
+fn named<'a>(members: &'a [MemberView], name: &str) -> impl Iterator<Item = &'a MemberView> {
     members
         .iter()
         .filter(move |member| member.entry.name.as_str() == name && member.entry.phase < Phase::RETIRED)
@@ -142,42 +167,4 @@ fn named<'a>(members: &'a [MemberView], name: &'a str) -> impl Iterator<Item = &
 
 fn run_of(member: &MemberView) -> Run {
     (member.entry.id, member.entry.incarnation)
-}
-
-/// Reads the cluster's name from the certificate of the first node that responds.
-fn ask_cluster_name(
-    seeds: &[SocketAddr],
-    credentials: &Credentials,
-    directory: &Path,
-) -> Result<String, Failure> {
-    let attempts = seeds.iter().map(|&address| async move {
-        let endpoint = Endpoint::bind(any_port_for(address), credentials, EndpointOptions::dialling_only())
-            .map_err(|error| ConnectError::BadAddress { address, problem: error.to_string() })?;
-        match endpoint.connect(address, Protocol::Client).await?.identity() {
-            Identity::Node { cluster, .. } => Ok(cluster.clone()),
-            other => Err(ConnectError::NotANode { address, found: other.to_string() }),
-        }
-    });
-    block_on(first_success(attempts, || async_io::Timer::after(NEXT_ADDRESS_AFTER))).map_err(|errors| {
-        let problems = Vec::from_iter(errors.iter().map(ToString::to_string)).join("; ");
-        match errors.iter().any(|error| matches!(error, ConnectError::TheirCertificate { .. })) {
-            true => {
-                elsewhere(&format!("the cluster does not use the CA in {} ({problems})", directory.display()))
-            }
-            false => Failure::Failed(format!("cannot reach the cluster: {problems}. Start this machine's peer, or name another with --connect")),
-        }
-    })
-}
-
-/// Says where to run this command instead.
-fn elsewhere(problem: &str) -> Failure {
-    let invited = default_peer::directory().and_then(|data| Peer::load(&data).ok()??.invited);
-    let place = match invited {
-        Some(invited) => format!("on {}, which invited this peer", invited.by),
-        None => "after the first peer has started, on its machine and as its user".to_owned(),
-    };
-    Failure::Failed(format!(
-        "{problem}. Only the key of the cluster's CA can invite: run `starling invite` {place}, or name the CA's \
-         directory with --authority"
-    ))
 }

@@ -96,7 +96,7 @@ impl Frontend for CommandLine {
             tokens::generate("lab", &Role::Writer.into()).map_err(|error| error.to_string())?;
         let tokens = Tokens::parse(&line)?;
         let options = Options {
-            authenticator: Some(Box::new(move |token| access_of(&tokens, token))),
+            authenticator: Some(Box::new(move |token| access_of(&tokens, None, token))),
             pipelines,
             allowed: self.allowed,
             ..Options::default()

@@ -8,18 +8,20 @@ use starling_core::ring::entry::Entry;
 use starling_core::ring::member::{RingMember, Weight, Zone};
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
+use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::{MemberView, RingAnswer, RingRequest, Topology};
 use starling_scenario::command;
 
 use super::address::{parse_member, resolve};
+use super::eviction::{Eviction, IssuedArgs};
 use super::leader::{ask_leader, await_joins, cancel, follow, leader_topology};
 use super::preview::Preview;
 use crate::args::connection::ConnectionArgs;
+use crate::cluster::access::Access;
 use crate::cluster::status::ask_reachable;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 use crate::output::node_names::{NodeNames, find_member, natural_order};
-use crate::requests::session::Session;
 
 /// A membership change.
 #[derive(Debug, clap::Subcommand)]
@@ -36,18 +38,26 @@ Examples:
     Add(Nodes),
     /// Decommission running members, which hand over their data and exit
     #[command(after_help = "\
-Each node exits with code 3 once the other members have all of its data. The supplied systemd unit does \
-not restart it.
+Each node exits with code 3 once the other members have all of its data. The supplied systemd units do \
+not restart it. In a cluster of peers, its key is then revoked everywhere.
 
 Examples:
   # Preview how much data would move, then do it
   starling members leave n2 --dry-run
   starling members leave n2")]
-    Leave(Nodes),
-    /// Remove members that are permanently lost
+    Leave {
+        #[command(flatten)]
+        members: Nodes,
+        #[command(flatten)]
+        issued: IssuedArgs,
+    },
+    /// Remove members that are permanently lost, or shut out a peer
     #[command(after_help = "\
 The data of the removed members is copied from the remaining replicas. A removed node that comes back \
-exits with code 3. If a node has only lost its disk, restart it with --recover instead.
+exits with code 3. If a node has only lost its disk, restart it with --recover instead, or for a peer, \
+use `starling invite --name`.
+
+In a cluster of peers, this revokes the member's key everywhere, and also works while it is running.
 
 Examples:
   starling members remove n3
@@ -59,6 +69,8 @@ Examples:
         /// members is given up, and those members must never run again
         #[arg(long)]
         data_lost: bool,
+        #[command(flatten)]
+        issued: IssuedArgs,
     },
     /// Replace a member with a new node
     #[command(after_help = "\
@@ -73,6 +85,8 @@ Examples:
         /// The member to replace and its replacement, such as n3=n6
         #[arg(value_name = "OLD=NEW", required = true, value_parser = parse_pair)]
         pairs: Vec<(String, String)>,
+        #[command(flatten)]
+        issued: IssuedArgs,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -148,23 +162,24 @@ impl Change {
     pub(super) fn run(self) -> CommandResult {
         match &self {
             Change::Cancel { connection } => cancel(connection),
-            Change::Leave(Nodes { options, .. }) | Change::Remove { members: Nodes { options, .. }, .. } => {
-                change(options, |members| self.edits(members))
+            Change::Leave { members: Nodes { options, .. }, issued }
+            | Change::Remove { members: Nodes { options, .. }, issued, .. } => {
+                change(options, *issued, |members| self.edits(members))
             }
             Change::Add(Nodes { nodes, options }) => {
                 options.await_joins(nodes)?;
-                change(options, |members| self.edits(members))
+                change(options, IssuedArgs::default(), |members| self.edits(members))
             }
-            Change::Replace { pairs, options } => {
+            Change::Replace { pairs, issued, options } => {
                 options.await_joins(&Vec::from_iter(pairs.iter().map(|(_, new)| new.clone())))?;
-                change(options, |members| self.edits(members))
+                change(options, *issued, |members| self.edits(members))
             }
             Change::Set { words, replicas, options } => {
                 let settings = match words[..] {
                     [] => Settings::default(),
                     _ => Settings::parse(words).map_err(Failure::Usage)?,
                 };
-                change(options, |members| {
+                change(options, IssuedArgs::default(), |members| {
                     let edits = settings.names.iter().map(|name| members.set(name, &settings));
                     edits.chain(replicas.map(RingEdit::Replicas).map(Ok)).collect()
                 })
@@ -175,11 +190,13 @@ impl Change {
     fn edits(&self, members: &Members<'_>) -> Result<Vec<RingEdit>, String> {
         match self {
             Change::Add(add) => add.nodes.iter().map(|name| members.add(name)).collect(),
-            Change::Leave(leave) => leave.nodes.iter().map(|name| members.leave(name)).collect(),
-            Change::Remove { members: Nodes { nodes, .. }, data_lost } => {
+            Change::Leave { members: leave, .. } => {
+                leave.nodes.iter().map(|name| members.leave(name)).collect()
+            }
+            Change::Remove { members: Nodes { nodes, .. }, data_lost, .. } => {
                 nodes.iter().map(|name| members.remove(name, *data_lost)).collect()
             }
-            Change::Replace { pairs, options } => pairs
+            Change::Replace { pairs, options, .. } => pairs
                 .iter()
                 .map(|pair| members.replace(pair, pairs.len(), options.yes || options.dry_run))
                 .collect(),
@@ -230,6 +247,8 @@ pub(super) struct Members<'a> {
     pub(super) topology: &'a Topology,
     pub(super) ring: &'a VersionedRing,
     pub(super) initial_members: &'a [NodeId],
+    /// Whether the cluster has an access list, so that a removal stops a running member.
+    pub(super) can_evict: bool,
 }
 
 impl Members<'_> {
@@ -269,7 +288,7 @@ impl Members<'_> {
     fn remove(&self, name: &str, data_lost: bool) -> Result<RingEdit, String> {
         let member = self.find(name)?;
         let node = member.entry.id;
-        if member.reachable {
+        if member.reachable && !self.can_evict {
             Err(format!(
                 "{name} is still running: use `starling members leave {name}` so that it hands over its \
                  data. To remove it anyway, stop it first"
@@ -336,16 +355,21 @@ impl Members<'_> {
 
 fn change(
     options: &ChangeOptions,
+    issued: IssuedArgs,
     edits: impl Fn(&Members<'_>) -> Result<Vec<RingEdit>, String>,
 ) -> CommandResult {
-    let session = Session::connect(&options.connection)?;
-    let client = session.client();
+    let access = Access::connect(&options.connection)?;
+    let client = &access.client;
     let mut leader = options.connection.via.clone();
     let RingAnswer { ring, initial_members, .. } = ask_leader(client, &mut leader)?;
     let topology = leader_topology(client, leader.as_ref())?;
-    let members = Members { topology: &topology, ring: &ring, initial_members: &initial_members };
+    let list = access.ask(AccessRequest::Show).map_err(Failure::failed)?;
+    let can_evict = matches!(list, AccessAnswer::List(_));
+    let members = Members { topology: &topology, ring: &ring, initial_members: &initial_members, can_evict };
     let edits = edits(&members).map_err(Failure::failed)?;
-    let gives_up = edits.iter().any(|edit| edit.given_up().is_some());
+    let eviction = Eviction::of(&access, list, (&topology, &ring), &edits, issued);
+    let given_up = Vec::from_iter(edits.iter().filter_map(RingEdit::given_up));
+    let gives_up = !given_up.is_empty();
     // A change that depends on lost members can never finish, so `--data-lost` cancels and supersedes it.
     let cancelled = ring.cancel().filter(|_| gives_up);
     if *ring.stage() != RingStage::Stable && cancelled.is_none() {
@@ -355,38 +379,67 @@ fn change(
         ));
     }
     let members = Members { ring: cancelled.as_ref().unwrap_or(&ring), ..members };
-    let Some(next) = members.next(&edits).map_err(Failure::failed)? else {
+    let next = members.next(&edits).map_err(Failure::failed)?;
+    let preview = next.as_ref().map(|next| Preview::of(&topology, &ring, next, &ask_reachable(client)));
+    let plan = Vec::from_iter(preview.iter().map(Preview::text).chain(eviction.iter().map(Eviction::text)))
+        .join("\n");
+    if plan.is_empty() {
         output::line("nothing to change: the ring is already in the requested state");
         return Ok(());
-    };
-    let preview = Preview::of(&topology, &ring, &next, &ask_reachable(client));
-    preview.check(&topology, &ring).map_err(Failure::Failed)?;
+    }
+    if let Some((preview, next)) = preview.as_ref().zip(next.as_ref()) {
+        check_quorums(preview, &topology, (&ring, next))?;
+    }
     if options.dry_run {
-        output::line(&preview.text());
+        output::line(&plan);
         return Ok(());
     }
-    if !options.ignore_disk_space && !preview.space_shortages().is_empty() {
-        eprintln!("{}", preview.text());
+    eviction.iter().try_for_each(Eviction::check)?;
+    if !options.ignore_disk_space && preview.is_some_and(|preview| !preview.space_shortages().is_empty()) {
+        eprintln!("{plan}");
         return Err(Failure::failed(
             "nothing was changed, because the data would not fit: add disk space or nodes first, or pass \
              --ignore-disk-space",
         ));
     }
-    if stdin().is_terminal() && !options.yes {
-        output::line(&preview.text());
-        if !is_confirmed() {
-            return Err(Failure::failed("nothing was changed"));
-        }
-    } else {
-        // Print the plan to stderr, like the progress, so that scripts see only the result on stdout.
-        eprintln!("{}", preview.text());
-        if gives_up && !options.yes {
-            return Err(Failure::failed(
-                "--data-lost needs confirmation, and there is no terminal: add --yes",
-            ));
-        }
+    confirm(&plan, options.yes, gives_up)?;
+
+    let request = RingRequest { edits, since: ring.version(), cancel: None };
+    // The leader may be one of the peers that are about to be shut out.
+    let leader = access.own_peer().filter(|_| gives_up && eviction.is_some()).or(leader);
+    let follow = || if next.is_some() { follow(client, leader, &topology, request) } else { Ok(()) };
+    match eviction {
+        Some(eviction) => eviction.finish(eviction.begin(&given_up, next.is_some()).and_then(|()| follow())),
+        None => follow(),
     }
-    follow(client, leader, &topology, RingRequest { edits, since: ring.version(), cancel: None })
+}
+
+/// A running peer that is removed as lost is shut out as soon as the change begins, so it counts as down.
+fn check_quorums(
+    preview: &Preview,
+    topology: &Topology,
+    (ring, next): (&VersionedRing, &VersionedRing),
+) -> CommandResult {
+    let mut without = topology.clone();
+    for member in without.members.iter_mut().filter(|member| next.is_dispensable(member.entry.id)) {
+        member.reachable = false;
+    }
+    let note =
+        if without == *topology { "" } else { "a running peer is shut out first, so it counts as down: " };
+    preview.check(&without, ring).map_err(|problem| Failure::Failed(format!("{note}{problem}")))
+}
+
+fn confirm(plan: &str, yes: bool, gives_up: bool) -> CommandResult {
+    if stdin().is_terminal() && !yes {
+        output::line(plan);
+        return if is_confirmed() { Ok(()) } else { Err(Failure::failed("nothing was changed")) };
+    }
+    // Print the plan to stderr, like the progress, so that scripts see only the result on stdout.
+    eprintln!("{plan}");
+    if gives_up && !yes {
+        return Err(Failure::failed("--data-lost needs confirmation, and there is no terminal: add --yes"));
+    }
+    Ok(())
 }
 
 /// Asks the user for confirmation.

@@ -6,7 +6,7 @@ use futures_lite::future::block_on;
 use indicatif::ProgressBar;
 use starling_client::Client;
 use starling_core::ring::edit::RingEdit;
-use starling_core::ring::entry::Name;
+use starling_core::ring::entry::{Name, Phase};
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::client::{Code, Health, MemberView, Problem, RingAnswer, RingRequest, Topology};
@@ -15,6 +15,7 @@ use starling_core::wire::ring::RingWait;
 use super::address::resolve;
 use super::change::Members;
 use crate::args::connection::ConnectionArgs;
+use crate::cluster::access::is_revoked;
 use crate::cluster::ring_change::{ask, progress_text, wait_text};
 use crate::cluster::status::ask_reachable;
 use crate::failure::{CommandResult, Failure};
@@ -74,7 +75,7 @@ pub(super) fn leader_topology(client: &Client, leader: Option<&Name>) -> Result<
 
 /// Whether the error is permanent, so that retrying is pointless.
 fn is_refusal(problem: &Problem) -> bool {
-    matches!(problem.code, Code::BadRequest | Code::Forbidden)
+    matches!(problem.code, Code::BadRequest | Code::Forbidden) || is_revoked(&problem.message)
 }
 
 /// Waits for any of these nodes that is in the middle of joining by itself.
@@ -121,11 +122,16 @@ pub(super) fn follow(
     let (mut answered_at, mut last_text) = (began, String::new());
     let (mut waits_for, mut waiting_since) = (None, began);
     loop {
+        let asked = leader.clone();
         match ask(client, &mut leader, &request) {
             Ok(answer) => {
                 answered_at = Instant::now();
-                let members =
-                    Members { topology, ring: &answer.ring, initial_members: &answer.initial_members };
+                let members = Members {
+                    topology,
+                    ring: &answer.ring,
+                    initial_members: &answer.initial_members,
+                    can_evict: false,
+                };
                 let leaving = request.edits.iter().filter_map(RingEdit::leaving);
                 let has_handed_over = leaving.clone().all(|node| !answer.ring.handing_over().contains(&node));
                 if *answer.ring.stage() == RingStage::Stable
@@ -156,6 +162,14 @@ pub(super) fn follow(
                 }
                 show(&progress, &mut last_text, text);
             }
+            // The leader has left since the last answer.
+            Err(_)
+                if asked.is_some_and(|asked| {
+                    client
+                        .members()
+                        .iter()
+                        .all(|member| member.entry.name != asked || member.entry.phase >= Phase::RETIRED)
+                }) => {}
             Err(problem) if is_refusal(&problem) => {
                 progress.finish_and_clear();
                 return Err(Failure::failed(problem));

@@ -12,9 +12,9 @@ const VARIABLE: &str = "STARLING_INVITE";
 
 // The text is not parsed by clap, whose errors would quote it.
 #[derive(Debug, clap::Args)]
-pub(super) struct InvitationArgs {
-    /// Join with the text that `starling invite` printed; implies --listen 0.0.0.0. Ignored once the node has
-    /// accepted it [env: STARLING_INVITE]
+pub(crate) struct InvitationArgs {
+    /// Join with the text that `starling invite` printed; the node then listens on all addresses. Ignored once
+    /// it has accepted the invitation [env: STARLING_INVITE]
     #[arg(long, value_name = "TEXT")]
     invite: Option<String>,
     /// Read the invitation from a file, which other users cannot see as they can a command line
@@ -30,14 +30,20 @@ impl InvitationArgs {
             (None, None, Ok(text)) if !text.is_empty() => (VARIABLE, text),
             _ => return Ok(None),
         };
-        text.parse().map(Some).map_err(|error: BadInvitation| {
-            let hint = if Path::new(&text).is_file() { ". For a file, use --invite-file" } else { "" };
-            Failure::Usage(format!("{source}: {error}{hint}"))
+        parse(source, &text).map(Some).map_err(|failure| match failure {
+            Failure::Usage(message) if Path::new(&text).is_file() => {
+                Failure::Usage(format!("{message}. For a file, use --invite-file"))
+            }
+            failure => failure,
         })
     }
 }
 
-fn read_start(path: &Path) -> Result<String, Failure> {
+pub(crate) fn parse(source: &str, text: &str) -> Result<Invitation, Failure> {
+    text.parse().map_err(|error: BadInvitation| Failure::Usage(format!("{source}: {error}")))
+}
+
+pub(crate) fn read_start(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     File::open(path).and_then(|file| file.take(TEXT_BYTES_MAX as u64).read_to_end(&mut bytes)).map_err(
         |error| Failure::Failed(format!("cannot read the invitation in {}: {error}", path.display())),

@@ -48,7 +48,7 @@ impl RedisService {
         if config.listen.is_none() && config.listen_tls.is_none() {
             return Ok(None);
         }
-        if loaded.config.http.tokens.is_none() {
+        if loaded.config.http.tokens.is_none() && loaded.credentials.list().is_none() {
             let message = "a node's Redis clients need a token: add --tokens FILE (see `starling token add`)";
             return Err(Failure::Failed(message.to_owned()));
         }
@@ -62,7 +62,10 @@ impl RedisService {
         let (for_tokens, for_thread) = (Arc::clone(&service), Arc::clone(&service));
         let options = Options {
             prefix: config.prefix.clone().into(),
-            authenticator: Some(Box::new(move |token| access_of(&for_tokens.lock().tokens, token))),
+            authenticator: Some(Box::new(move |token| {
+                let state = for_tokens.lock();
+                access_of(&state.tokens, state.credentials.list().as_deref(), token)
+            })),
             connections_max: reserve_open_files(config.connections_max),
             allowed: Allowed { non_atomic: config.allow_non_atomic, full_flush: config.allow_full_flush },
             pipelines: if config.has_concurrent_pipelines {

@@ -156,7 +156,7 @@ impl State {
             return Ok(());
         }
         let settings = self.sources.merge(self.sources.read_files()?);
-        let mut config = settings.clone().resolve().map_err(|error| error.to_string())?;
+        let config = settings.clone().resolve().map_err(|error| error.to_string())?;
         if config.credentials.is_none() && self.current.config.credentials.is_some() {
             return Err(
                 "ca, cert and key are missing: switching back to the development CA requires a restart"
@@ -170,6 +170,8 @@ impl State {
 
     fn reload_credentials(&mut self) -> Result<(), String> {
         if let Some(files) = &self.current.config.credentials
+            // A peer's own credentials follow its access list, which others must not replace.
+            && self.current.credentials.access().is_none()
             && !self.credential_files().any(|file| is_read_once(file))
         {
             self.current.credentials =

@@ -20,13 +20,19 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    pub(super) fn of(replicas: &ReplicaStates, slots: SlotCounts, settings: &SettingsReport) -> Verdict {
+    pub(super) fn of(
+        replicas: &ReplicaStates,
+        slots: SlotCounts,
+        settings: &SettingsReport,
+        unconfirmed: Option<String>,
+    ) -> Verdict {
         let mut problems = replicas.outages(&[]);
         // During an outage, pending repair is only a consequence, so it is not reported as a separate
         // problem.
         if problems.is_empty() {
             problems.extend(replicas.pending_work(&[]));
         }
+        problems.extend(unconfirmed);
         for status in replicas.statuses() {
             if u128::from(status.clock_offset_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
                 problems
@@ -52,8 +58,7 @@ impl Verdict {
             settings.nodes_with_reload_errors().map(|node| format!("{node} rejected a changed file")),
         );
 
-        let up =
-            replicas.0.iter().filter(|replica| replica.status.is_some() || replica.is_reached_only_by_peers);
+        let up = replicas.0.iter().filter(|replica| replica.status.is_some());
         let up = format!("{} of {} nodes up", up.count(), replicas.0.len());
         let summary = match &problems[..] {
             [] => up,
@@ -91,7 +96,7 @@ mod tests {
 
     fn line(replicas: &ReplicaStates, with_quorum: usize) -> String {
         let slots = SlotCounts { all: 10, with_quorum, ..SlotCounts::default() };
-        Verdict::of(replicas, slots, &SettingsReport::default()).to_string()
+        Verdict::of(replicas, slots, &SettingsReport::default(), None).to_string()
     }
 
     #[test]
