@@ -10,6 +10,7 @@ use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
 use starling_core::id::{Actor, GcEpoch, Lsn, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::digest_read::FetchUnlessEqual;
@@ -63,8 +64,8 @@ pub enum DiskPurpose {
         /// The record's index in its message.
         place: usize,
     },
-    /// A coordinator, which may be this node, is listing keys.
-    ListKeys { from: NodeId, request: RequestId, digest: SlotDigest },
+    /// A coordinator, which may be this node, is listing keys. `gaps` were unreadable when the read began.
+    ListKeys { from: NodeId, request: RequestId, digest: SlotDigest, gaps: SlotSet },
     /// A coordinator, which may be this node, is reading the change history for a watch.
     History { from: NodeId, request: RequestId },
     /// Read repair of the local replica. Nothing waits for it.

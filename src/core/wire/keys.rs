@@ -17,6 +17,7 @@ use super::boot::LogProgress;
 use super::client::Level;
 use crate::causality::KeyState;
 use crate::id::RequestId;
+use crate::ring::slot_set::SlotSet;
 use crate::ring::view::SlotDigest;
 
 /// The maximum number of keys in a response.
@@ -56,6 +57,9 @@ pub enum KeysMessage {
         digest: SlotDigest,
         range: KeyRange,
         keys_max: u32,
+        /// Whether the sender understands [`KeyPage::gaps`]. If not, a receiver with an unreadable slot refuses.
+        #[serde(default)]
+        accepts_gaps: bool,
     },
     /// Reply to `Ask`.
     Page {
@@ -144,4 +148,7 @@ pub struct KeyPage {
     pub keys: Vec<(Bytes, KeyState)>,
     /// The page covers the range up to and including this key; `None` if it covers the whole range.
     pub through: Option<Bytes>,
+    /// The slots that the node cannot read, for example while it rebuilds them. The page says nothing about their keys.
+    #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
+    pub gaps: SlotSet,
 }

@@ -380,10 +380,25 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         ("no-hints", PeerMessage::NoHints { request, slots: vec![slot] }),
         ("ring", PeerMessage::Ring(RingMessage::Newest { version: RingVersion::FIRST })),
         ("ring-with-replicas", PeerMessage::Ring(RingMessage::Snapshot { ring: ring_with_replicas() })),
-        ("keys", PeerMessage::Keys(KeysMessage::Ask { request, digest, range: range(), keys_max: 9 })),
+        (
+            "keys",
+            PeerMessage::Keys(KeysMessage::Ask {
+                request,
+                digest,
+                range: range(),
+                keys_max: 9,
+                accepts_gaps: true,
+            }),
+        ),
         (
             "keys-in-reverse",
-            PeerMessage::Keys(KeysMessage::Ask { request, digest, range: reverse_range(), keys_max: 9 }),
+            PeerMessage::Keys(KeysMessage::Ask {
+                request,
+                digest,
+                range: reverse_range(),
+                keys_max: 9,
+                accepts_gaps: true,
+            }),
         ),
         ("history", PeerMessage::History(HistoryMessage::Ask { request, directory: None, query })),
         ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time: None })),

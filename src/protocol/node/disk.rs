@@ -112,11 +112,11 @@ impl Node {
                 Some(_) | None => {}
             },
             DiskReply::KeysListed { ticket, lsn, page } => {
-                if let Some(DiskPurpose::ListKeys { from, request, digest }) =
+                if let Some(DiskPurpose::ListKeys { from, request, digest, gaps }) =
                     self.disk_tracker.take_purpose(ticket)
                     && let Some((_, env)) = self.replication(now, out)
                 {
-                    match key_pages::on_read(from, request, digest, page, &env) {
+                    match key_pages::on_read(from, request, digest, gaps, page, &env) {
                         Ok(waiter) => self.wait_for_sync(now, lsn, waiter, out),
                         // A listing coordinated by this node retries by itself.
                         Err(reason) if from != self.id() => {

@@ -151,9 +151,11 @@ impl Node {
 
     fn on_keys_message(&mut self, now: Now, from: NodeId, message: KeysMessage, out: &mut Vec<Output>) {
         match message {
-            KeysMessage::Ask { request, digest, range, keys_max } => {
+            KeysMessage::Ask { request, digest, range, keys_max, accepts_gaps } => {
                 self.serve(now, (from, request), out, |_, env| {
-                    if let Err(reason) = key_pages::read(from, request, digest, range, keys_max, env) {
+                    if let Err(reason) =
+                        key_pages::read(from, request, digest, range, keys_max, accepts_gaps, env)
+                    {
                         env.node.send(from, PeerMessage::Refused { request, reason });
                     }
                 })

@@ -119,6 +119,7 @@ impl ReplicaReplies {
                 let view = node.ring_view().filter(|view| view.digest() == *digest)?;
                 let is_missing = |(key, before): &(Bytes, StoredValue)| {
                     range.reaches(page.through.as_ref(), key)
+                        && !page.gaps.contains(Slot::of_key(key))
                         && page.keys.iter().all(|(listed, _)| listed != key)
                         && view.slot(Slot::of_key(key)).is_replica(node.id())
                         && [before.open(key).ok(), stored(disk, key)]

@@ -113,7 +113,7 @@ impl Harness {
                 let keys: Vec<_> =
                     held.by_ref().take(keys_max).map(|(k, r)| (k.clone(), r.index_state().at(now))).collect();
                 let through = held.next().and(keys.last()).map(|(key, _)| key.clone());
-                let page = self.can_list_slots.then_some(KeyPage { keys, through });
+                let page = self.can_list_slots.then_some(KeyPage { keys, through, ..KeyPage::default() });
                 DiskReply::KeysListed { ticket, lsn: self.log_end, page }
             }
             DiskRequest::ListDue(_) => panic!("this harness does not run GC"),
@@ -244,11 +244,11 @@ impl Harness {
                 _ => Vec::new(),
             },
             DiskReply::KeysListed { ticket, lsn, page } => {
-                let DiskPurpose::ListKeys { from, request, digest } = self.take_purpose(ticket) else {
+                let DiskPurpose::ListKeys { from, request, digest, gaps } = self.take_purpose(ticket) else {
                     return Vec::new();
                 };
                 let mut waiter = Err(PeerRefusal::NotReady);
-                self.with_env(|_, env| waiter = key_pages::on_read(from, request, digest, page, env));
+                self.with_env(|_, env| waiter = key_pages::on_read(from, request, digest, gaps, page, env));
                 ready.extend(waiter.ok().and_then(|waiter| self.disk_tracker.wait(lsn, waiter)));
                 Vec::new()
             }

@@ -3,6 +3,7 @@
 use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 use starling_core::wire::peer::PeerRefusal;
@@ -15,23 +16,27 @@ use crate::storage::op::DiskRequest;
 ///
 /// # Errors
 /// Refuses if the two nodes disagree about the ring, if the disk is overloaded, or if this node cannot serve
-/// reads for one of its slots. In the last case the index may be missing keys.
+/// reads for any of its slots. Unless the coordinator `accepts_gaps`, one unreadable slot is enough to refuse.
 pub fn read(
     from: NodeId,
     request: RequestId,
     digest: SlotDigest,
     range: KeyRange,
     keys_max: u32,
+    accepts_gaps: bool,
     env: &mut ReplicationEnv<'_>,
 ) -> Result<(), PeerRefusal> {
-    check(digest, env)?;
+    let gaps = unreadable_slots(digest, env)?;
+    if !gaps.is_empty() && (!accepts_gaps || gaps == env.node.slots.view.replicated_slots(env.node.id)) {
+        return Err(PeerRefusal::Rebuilding);
+    }
     if env.node.is_disk_behind() {
         return Err(PeerRefusal::Overloaded);
     }
     // Leave the keys that are about to expire to reads, which compare the replicas' node times.
     let now = env.node.time().if_known().map(|now| now.plus(2 * CLOCK_SKEW_MAX));
     let request_of_disk = DiskRequest::ListKeys { now, range, keys_max: keys_max as usize };
-    env.node.ask_disk(DiskPurpose::ListKeys { from, request, digest }, request_of_disk);
+    env.node.ask_disk(DiskPurpose::ListKeys { from, request, digest, gaps }, request_of_disk);
     Ok(())
 }
 
@@ -44,22 +49,28 @@ pub fn on_read(
     from: NodeId,
     request: RequestId,
     digest: SlotDigest,
+    gaps: SlotSet,
     page: Option<KeyPage>,
     env: &ReplicationEnv<'_>,
 ) -> Result<SyncWaiter, PeerRefusal> {
-    check(digest, env)?;
+    if unreadable_slots(digest, env)?.iter().any(|slot| !gaps.contains(slot)) {
+        return Err(PeerRefusal::Rebuilding);
+    }
     let mut page = page.ok_or(PeerRefusal::NotReady)?;
-    // Skip hints, and leftovers from slots that this node no longer owns.
-    page.keys.retain(|(key, _)| env.node.slots.of_key(key).is_replica(env.node.id));
-    Ok(SyncWaiter::KeyPage { to: from, request, page })
+    // Also skip hints, and leftovers from slots that this node no longer owns.
+    let is_listed = |slot| !gaps.contains(slot) && env.node.slots.view.slot(slot).is_replica(env.node.id);
+    page.keys.retain(|(key, _)| is_listed(Slot::of_key(key)));
+    Ok(SyncWaiter::KeyPage { to: from, request, page: KeyPage { gaps, ..page } })
 }
 
-fn check(digest: SlotDigest, env: &ReplicationEnv<'_>) -> Result<(), PeerRefusal> {
+/// The slots of this node whose keys may be missing from the index.
+fn unreadable_slots(digest: SlotDigest, env: &ReplicationEnv<'_>) -> Result<SlotSet, PeerRefusal> {
     let slots = &env.node.slots;
     if slots.view.digest() != digest {
         // No member entries are attached; gossip will bring the two nodes into agreement.
         return Err(PeerRefusal::OtherRing(Vec::new()));
     }
-    let replicates = |slot: Slot| slots.view.slot(slot).is_replica(env.node.id);
-    if slots.statuses.unreadable().iter().any(replicates) { Err(PeerRefusal::Rebuilding) } else { Ok(()) }
+    let mut unreadable = slots.statuses.unreadable();
+    unreadable.retain(|slot| slots.view.slot(slot).is_replica(env.node.id));
+    Ok(unreadable)
 }

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use starling_core::causality::KeyState;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::replica_sets::RingQuorum;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::keys::{KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
@@ -26,6 +28,7 @@ pub(crate) struct Listing {
     origin: Origin,
     ask: ListKeys,
     deadline: Moment,
+    /// Counts the pages without gaps. A replica whose page has gaps is asked again, because it may close them.
     round: Round<RingQuorum>,
     pages: Vec<(NodeId, KeyPage)>,
 }
@@ -63,19 +66,25 @@ impl Listing {
             let (request, range) = (self.request, self.ask.range.clone());
             if replica == env.node.id {
                 // If this node cannot reply now, the other replicas must form the quorum.
-                let _ = key_pages::read(replica, request, digest, range, keys_max, env);
+                let _ = key_pages::read(replica, request, digest, range, keys_max, true, env);
             } else if env.node.can_reach(replica) {
-                let message = KeysMessage::Ask { request, digest, range, keys_max };
+                let message = KeysMessage::Ask { request, digest, range, keys_max, accepts_gaps: true };
                 env.node.send(replica, PeerMessage::Keys(message));
             }
         }
     }
 
     fn on_page(&mut self, from: NodeId, page: KeyPage, env: &mut ReplicationEnv<'_>) -> Progress {
-        if self.round.quorum.accept(from) {
+        if self.round.quorum.unanswered().any(|replica| replica == from) {
+            if page.gaps.is_empty() {
+                self.round.quorum.accept(from);
+            }
+            self.pages.retain(|(earlier, _)| *earlier != from);
             self.pages.push((from, page));
         }
-        let is_reached = self.round.quorum.is_reached();
+        let has_gaps = self.pages.iter().any(|(_, page)| !page.gaps.is_empty());
+        let is_reached =
+            self.round.quorum.is_reached() || has_gaps && self.covers_every_slot(self.ask.r, env);
         planted!(ListingOfOneReplica => let is_reached = true);
         if !is_reached {
             return Progress::Pending;
@@ -86,6 +95,23 @@ impl Listing {
         Progress::Done
     }
 
+    /// Whether the pages include `level` replicas of every slot. A page does not count for its gaps.
+    fn covers_every_slot(&self, level: Level, env: &ReplicationEnv<'_>) -> bool {
+        let view = &env.node.slots.view;
+        let page_of = |node| self.pages.iter().find(|(from, _)| *from == node).map(|(_, page)| page);
+        let is_covered = |slot: Slot| {
+            Quorum::over(view.slot(slot).quorum_sets(), level)
+                .is_possible(|replica| page_of(replica).is_some_and(|page| !page.gaps.contains(slot)))
+        };
+        RingQuorum::new(view.replica_sets(), level).is_possible(|node| page_of(node).is_some())
+            && self
+                .pages
+                .iter()
+                .fold(SlotSet::new(), |gaps, (_, page)| gaps | &page.gaps)
+                .iter()
+                .all(is_covered)
+    }
+
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let problem = if env.node.now.monotonic >= self.deadline {
             let silent: Vec<String> =
@@ -94,7 +120,7 @@ impl Listing {
                 "timed out listing keys on {}; a node cannot list keys while it is starting or rebuilding \
                  lost data, or if it runs a version of Starling without listings{}",
                 silent.join(", "),
-                self.advice(|node| self.pages.iter().any(|(from, _)| *from == node), env),
+                advice(self.covers_every_slot(Level::One, env)),
             );
             Problem::new(Code::Timeout, message)
         } else {
@@ -114,24 +140,22 @@ impl Listing {
     fn unavailable(&self, env: &ReplicationEnv<'_>) -> Problem {
         let missing = self.round.quorum.unanswered().filter(|replica| !env.node.can_reach(*replica));
         let missing: Vec<String> = missing.map(|replica| env.node.peers.name(replica)).collect();
+        let one_of_each = RingQuorum::new(env.node.slots.view.replica_sets(), Level::One);
         let message = format!(
             "a listing needs {} of every slot's replicas, and {} cannot be reached from {}; try again when the \
              network heals, or through a node that can reach more of them{}",
             if self.ask.r == Level::One { "one" } else { "a majority" },
             missing.join(", "),
             env.node.peers.name(env.node.id),
-            self.advice(|node| env.node.can_reach(node), env),
+            advice(one_of_each.is_possible(|node| env.node.can_reach(node))),
         );
         Problem::new(Code::Unavailable, message)
     }
+}
 
-    /// Suggests a lower consistency level if the nodes that are `available` cover every slot.
-    fn advice(&self, available: impl Fn(NodeId) -> bool, env: &ReplicationEnv<'_>) -> &'static str {
-        match RingQuorum::new(env.node.slots.view.replica_sets(), Level::One).is_possible(available) {
-            true => "; a listing with r=one would succeed, but may be stale",
-            false => "",
-        }
-    }
+/// Suggests a lower consistency level if one replica of every slot is available.
+fn advice(has_one_of_each: bool) -> &'static str {
+    if has_one_of_each { "; a listing with r=one would succeed, but may be stale" } else { "" }
 }
 
 impl Operation for Listing {

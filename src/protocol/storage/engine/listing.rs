@@ -111,7 +111,7 @@ impl KeyScan {
         })?;
         let waiting = unindexed.iter().map(|(key, state)| (&key[..], *state));
         let (keys, through) = lay_over((found, until.or(stopped_at)), waiting, keys_max, &range);
-        Ok((lsn, KeyPage { keys, through }))
+        Ok((lsn, KeyPage { keys, through, ..KeyPage::default() }))
     }
 }
 

@@ -7,14 +7,14 @@ use starling_core::wire::keys::KeyRange;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::*;
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::output::{Destination, Output};
-use crate::replication::harness::{B, C, Harness, OWN};
+use crate::replication::harness::{B, C, Harness, OWN, key};
 use crate::storage::op::Ticket;
 
 fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
     let keys = keys.iter().map(|(key, state)| (Bytes::from_static(key.as_bytes()), *state)).collect();
-    KeyPage { keys, through: through.map(|key| Bytes::from_static(key.as_bytes())) }
+    KeyPage { keys, through: through.map(|key| Bytes::from_static(key.as_bytes())), gaps: SlotSet::new() }
 }
 
 fn listed(keys: &[&'static str], undecided: &[u32], through: Option<&'static str>) -> ListedKeys {
@@ -184,25 +184,49 @@ fn listing_fails_immediately_if_too_few_replicas_can_be_reached() {
 }
 
 #[test]
-fn node_with_an_unreadable_slot_lists_nothing() {
+fn page_does_not_count_for_its_gaps() {
     let mut harness = Harness::new();
-    let digest = harness.view.digest();
-    let read = |harness: &mut Harness, digest| {
+    let request = asked(&start(&mut harness))[0].1;
+    let reply_without =
+        |harness: &mut Harness, from, slot| {
+            let page = KeyPage { gaps: SlotSet::from_iter(Slot::new(slot)), ..KeyPage::default() };
+            answers(harness.with_env(|coordinator, env| {
+                coordinator.handle(request, Event::KeysListed { from, page }, env)
+            }))
+        };
+    assert_eq!(reply_without(&mut harness, B, 1), []);
+    assert_eq!(reply_without(&mut harness, C, 1), []);
+    assert_eq!(answers(harness.run_disk()), [], "only one replica has listed slot 1");
+    assert_eq!(asked(&harness.wait_for(Duration::from_millis(300))), [(B, request), (C, request)]);
+    assert_eq!(reply_without(&mut harness, C, 2), [Answer::Keys(listed(&[], &[], None))]);
+}
+
+#[test]
+fn unreadable_slot_is_a_gap_or_a_reason_to_refuse() {
+    let mut harness = Harness::new();
+    let (digest, request) = (harness.view.digest(), RequestId(1));
+    let read = |harness: &mut Harness, digest, accepts_gaps| {
         let mut result = Ok(());
         harness.with_env(|_, env| {
-            result = key_pages::read(B, RequestId(1), digest, KeyRange::default(), 9, env)
+            result = key_pages::read(B, request, digest, KeyRange::default(), 9, accepts_gaps, env)
         });
+        harness.disk_requests.clear();
         result
     };
-    assert_eq!(read(&mut harness, digest), Ok(()));
-    let purpose = DiskPurpose::ListKeys { from: B, request: RequestId(1), digest };
-    assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), Some(purpose));
-    harness.disk_requests.clear();
-    assert!(matches!(read(&mut harness, SlotDigest(7)), Err(PeerRefusal::OtherRing(_))));
+    let purpose = |gaps| Some(DiskPurpose::ListKeys { from: B, request, digest, gaps });
+    assert_eq!(read(&mut harness, digest, false), Ok(()));
+    assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), purpose(SlotSet::new()));
+    assert!(matches!(read(&mut harness, SlotDigest(7), true), Err(PeerRefusal::OtherRing(_))));
     harness.make_unreadable(false);
-    assert_eq!(read(&mut harness, digest), Err(PeerRefusal::Rebuilding));
+    let gaps = SlotSet::from_iter([Slot::of_key(&key())]);
+    assert_eq!(read(&mut harness, digest, false), Err(PeerRefusal::Rebuilding));
+    assert_eq!(read(&mut harness, digest, true), Ok(()));
+    assert_eq!(harness.disk_tracker.take_purpose(Ticket(2)), purpose(gaps.clone()));
     harness.with_env(|_, env| {
-        let page_from_before = key_pages::on_read(B, RequestId(1), digest, Some(KeyPage::default()), env);
-        assert_eq!(page_from_before, Err(PeerRefusal::Rebuilding));
+        let stored = KeyPage { keys: vec![(key(), Values)], ..KeyPage::default() };
+        let on_read = |gaps| key_pages::on_read(B, request, digest, gaps, Some(stored.clone()), env);
+        assert_eq!(on_read(SlotSet::new()), Err(PeerRefusal::Rebuilding), "lost during the read");
+        let page = KeyPage { gaps: gaps.clone(), ..KeyPage::default() };
+        assert_eq!(on_read(gaps.clone()), Ok(SyncWaiter::KeyPage { to: B, request, page }));
     });
 }
