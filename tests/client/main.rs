@@ -10,6 +10,7 @@ mod import;
 mod manual;
 mod outcomes;
 mod public_api;
+mod ranges;
 mod reading;
 #[cfg(feature = "server")]
 mod real;

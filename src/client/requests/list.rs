@@ -23,6 +23,9 @@ use crate::options::CommonOptions;
 /// The page size unless [`List::limit`] overrides it.
 const LIMIT_DEFAULT: usize = 1_000;
 
+/// A page asks for no more keys once it holds this many bytes of them.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
 /// A request for one page of keys. Set any options, then await it. Created by
 /// [`Client::list`](crate::Client::list).
 #[derive(Clone)]
@@ -114,7 +117,8 @@ impl List {
         self
     }
 
-    /// Sets the maximum number of keys in the page, at least one. Default: 1,000.
+    /// Sets the maximum number of keys in the page, at least one. Default: 1,000. A page also ends after about
+    /// 1 MiB of keys.
     pub fn limit(mut self, keys: usize) -> List {
         self.limit = keys.max(1);
         self
@@ -143,7 +147,7 @@ impl List {
         self.range =
             self.after.iter().filter(|key| !key.is_empty()).fold(self.range, |range, key| range.after(key));
         let ends_at = self.cluster.now() + self.options.deadline;
-        let mut page = KeyPage::default();
+        let (mut page, mut bytes) = (KeyPage::default(), 0);
         // Deleted and expired keys use up a request's limit without filling the page. Each further request
         // therefore asks for twice as many keys, so that a small limit does not cost one round trip per dead
         // key.
@@ -153,6 +157,7 @@ impl List {
             factor = factor.saturating_mul(2);
             match self.next_keys(wanted as u32).await {
                 Ok((keys, through)) => {
+                    bytes += keys.iter().map(Bytes::len).sum::<usize>();
                     page.keys.extend(keys);
                     page.next = through;
                 }
@@ -165,7 +170,8 @@ impl List {
                 page.keys.truncate(self.limit);
                 page.next = page.keys.last().cloned();
             }
-            let Some(through) = page.next.as_ref().filter(|_| page.keys.len() < self.limit) else {
+            let has_room = page.keys.len() < self.limit && bytes < PAGE_BYTES_MAX;
+            let Some(through) = page.next.as_ref().filter(|_| has_room) else {
                 return Ok(page);
             };
             self.range = self.range.after(through);

@@ -23,6 +23,9 @@ use crate::ring::view::SlotDigest;
 /// The maximum number of keys in a response.
 pub const KEYS_MAX: u32 = 1_000;
 
+/// A page of keys, from a disk or from a node, ends with the key that brings it to this size.
+pub const KEY_PAGE_BYTES_MAX: usize = 256 << 10;
+
 /// A client's request for the keys in a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListKeys {

@@ -8,7 +8,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem};
-use starling_core::wire::keys::{KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
+use starling_core::wire::keys::{KEY_PAGE_BYTES_MAX, KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
 use starling_core::wire::peer::PeerMessage;
 
 use super::key_pages;
@@ -212,7 +212,7 @@ fn merge(pages: Vec<(NodeId, KeyPage)>, ask: &ListKeys, quorum_of: impl Fn(&[u8]
         .collect();
     // The stable sort is fast on concatenated sorted runs.
     entries.sort_by(|one, other| ask.range.compare(&one.0, &other.0));
-    let mut listed = ListedKeys::default();
+    let (mut listed, mut bytes) = (ListedKeys::default(), 0);
     for same in entries.chunk_by(|one, other| one.0 == other.0) {
         let (key, first, _) = &same[0];
         if !ask.range.reaches(through.as_ref(), key) {
@@ -224,13 +224,14 @@ fn merge(pages: Vec<(NodeId, KeyPage)>, ask: &ListKeys, quorum_of: impl Fn(&[u8]
         if state == KeyState::Deleted {
             continue;
         }
-        if listed.keys.len() == ask.keys_max as usize {
+        if listed.keys.len() == ask.keys_max as usize || bytes >= KEY_PAGE_BYTES_MAX {
             through = listed.keys.last().cloned();
             break;
         }
         if state == KeyState::Mixed || state == KeyState::Unexpired && !ask.judges_expiry {
             listed.undecided.push(listed.keys.len() as u32);
         }
+        bytes += key.len();
         listed.keys.push(key.clone());
     }
     listed.through = through;

@@ -8,15 +8,12 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
 use starling_core::time::WallTime;
-use starling_core::wire::keys::{KeyPage, KeyRange};
+use starling_core::wire::keys::{KEY_PAGE_BYTES_MAX, KeyPage, KeyRange};
 
 use super::super::encoded::Encoded;
 use super::super::op::{DuePage, DueQuery, Page};
 use super::super::store::{DUE_KEYS_MAX, Store, StoreError};
 use super::Engine;
-
-/// A page stops after this many bytes of keys.
-const KEY_PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// A page read from the store, and its last key if more may follow.
 type StoredPage<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
@@ -135,6 +132,14 @@ fn lay_over<'a, T>(
     // If the store's page or the list of unflushed changes was cut off, the merged page must end at the
     // earlier cut-off key, because only one of the two sources was read beyond that key.
     let until = range.first_end([stored_until, waiting_until.filter(|_| waiting.next().is_some())]);
-    let covered = range.walk(found.into_iter()).take_while(|(key, _)| range.reaches(until.as_ref(), key));
-    (covered.collect(), until)
+    let (mut page, mut bytes) = (Vec::<(Bytes, T)>::new(), 0);
+    for entry in range.walk(found.into_iter()).take_while(|(key, _)| range.reaches(until.as_ref(), key)) {
+        if bytes >= KEY_PAGE_BYTES_MAX {
+            let last = page.last().map(|(key, _)| key.clone());
+            return (page, last);
+        }
+        bytes += entry.0.len();
+        page.push(entry);
+    }
+    (page, until)
 }

@@ -155,6 +155,20 @@ fn listings_stay_complete_while_a_flush_writes_the_key_index() {
 }
 
 #[test]
+fn pages_of_unflushed_keys_are_bounded_in_bytes() {
+    let mut engine = fresh();
+    let keys = Vec::from_iter((0..100).map(|byte| &*vec![byte; 4 << 10].leak()));
+    for key in &keys {
+        update(&mut engine, key, put(1, Some(b"v")));
+    }
+    let last = Some(Bytes::from_static(keys[63]));
+    let of_slot = engine.page(slot(1), None, 1_000).unwrap();
+    assert!(of_slot.entries.len() == 64 && of_slot.next == last);
+    let (_, of_all) = engine.scan_keys(Default::default(), 1_000, None).finish(engine.store()).unwrap();
+    assert!(of_all.keys.len() == 64 && of_all.through == last);
+}
+
+#[test]
 fn register_is_listed_as_mixed_during_a_ballot_without_an_extra_index_write() {
     let ballot = |round| Ballot { round, actor: Actor(1) };
     let promise = |round| Record::promise(ballot(round), GcEpoch::default());

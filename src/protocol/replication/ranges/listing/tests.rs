@@ -51,6 +51,15 @@ fn pages_are_merged_up_to_the_end_of_the_shortest() {
 }
 
 #[test]
+fn merged_page_is_bounded_in_bytes() {
+    let key = |byte| Bytes::from(vec![byte; KEY_PAGE_BYTES_MAX / 2]);
+    let page_of =
+        |bytes: [u8; 2]| KeyPage { keys: bytes.map(|byte| (key(byte), Values)).into(), ..KeyPage::default() };
+    let listed = merged(&[page_of([1, 3]), page_of([2, 4])], ask(), &[&[OWN, B, C]]);
+    assert!(listed.keys == [key(1), key(2)] && listed.through == Some(key(2)));
+}
+
+#[test]
 fn reverse_pages_are_merged_down_to_the_greatest_end() {
     let one = page(&[("d", Values), ("c", Values)], Some("c"));
     let other = page(&[("d", Values), ("b", Values), ("a", Values)], Some("a"));
