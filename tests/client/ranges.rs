@@ -17,3 +17,26 @@ fn page_of_long_keys_ends_before_its_limit() {
     let page = block_on(cluster.client().list("").into_future()).unwrap();
     assert!(page.keys.len() == 256 && page.next.as_ref() == page.keys.last());
 }
+
+/// Lists 1,000 undecided keys, and responds only to reads of the first 10.
+fn mostly_silent_cluster() -> Cluster {
+    Cluster::start(3, |_, frame| match &frame.request {
+        Request::ListKeys(_) => {
+            let (keys, undecided) =
+                (keys((0..1_000).map(|number| format!("{number:03}"))), (0..1_000).collect());
+            Reaction::Answer(Answer::Keys(ListedKeys { keys, undecided, through: None }))
+        }
+        Request::Read(read) if read.key < "010" => Reaction::Answer(value("v")),
+        _ => Reaction::Silence,
+    })
+}
+
+#[test]
+fn reads_of_a_listing_share_its_deadline() {
+    let cluster = mostly_silent_cluster();
+    let client = cluster.dialled_client(cluster.options());
+    let page = block_on(client.list("").deadline(Duration::from_secs(2)).into_future()).unwrap();
+    assert_eq!((page.keys.len(), page.next), (10, Some("009".into())));
+    let is_late = |frame: &ClientFrame| matches!(&frame.request, Request::Read(read) if read.key > "500");
+    assert!(!cluster.seen().iter().any(|(_, frame)| is_late(frame)), "a read began after the deadline");
+}

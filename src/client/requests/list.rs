@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, ListKeys, ListedKeys, Problem, Request};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
@@ -155,7 +156,7 @@ impl List {
         loop {
             let wanted = (self.limit - page.keys.len()).saturating_mul(factor).min(KEYS_MAX as usize);
             factor = factor.saturating_mul(2);
-            match self.next_keys(wanted as u32).await {
+            match self.next_keys(wanted as u32, ends_at).await {
                 Ok((keys, through)) => {
                     bytes += keys.iter().map(Bytes::len).sum::<usize>();
                     page.keys.extend(keys);
@@ -193,9 +194,13 @@ impl List {
 
     /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,
     /// also returns the last key that the response covers.
-    async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
+    async fn next_keys(
+        &self,
+        keys_max: u32,
+        ends_at: Moment,
+    ) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
         let ask = ListKeys { range: self.range.clone(), keys_max, judges_expiry: true, r: self.r };
-        let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
+        let ListedKeys { mut keys, undecided, mut through } = self.request(ask).await?;
         // The node marks a key as undecided if it cannot tell whether the key exists, because it may have
         // expired or its replicas disagree. A read decides the question by merging the records, and also repairs
         // the replicas.
@@ -203,13 +208,26 @@ impl List {
             undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();
         let read = |key: Bytes| {
             let get = Get::new(Arc::clone(&self.cluster), key.clone()).coordinated().r(self.r);
-            let get = get.deadline(self.options.deadline).wait_for_owners(self.options.wait_for_owners);
+            // The batch calls this when the read starts, which may be long after the listing did.
+            let get = get.deadline(ends_at.since(self.cluster.now()));
+            let get = get.wait_for_owners(self.options.wait_for_owners);
             // Drop the values right away: there may be many large ones.
-            async move { get.await.map(|reading| reading.is_absent().then_some(key)) }
+            async move { (key, get.await.map(|reading| reading.is_absent())) }
         };
         let results = batch::run(&self.cluster, undecided.into_iter().map(read)).await;
-        let absent: BTreeSet<Bytes> =
-            results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        let mut absent = BTreeSet::new();
+        for (place, (key, result)) in results.into_iter().enumerate() {
+            match result {
+                Ok(is_absent) => absent.extend(is_absent.then_some(key)),
+                // Keep the progress, or a range with many expired keys could never be listed in time.
+                Err(_) if place > 0 && self.cluster.now() >= ends_at => {
+                    keys.truncate(keys.iter().take_while(|listed| **listed != key).count());
+                    through = keys.last().cloned();
+                    break;
+                }
+                Err(error) => return Err(error),
+            }
+        }
         keys.retain(|key| !absent.contains(key));
         Ok((keys, through))
     }
