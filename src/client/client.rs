@@ -17,6 +17,7 @@ use crate::error::ConnectError;
 use crate::operation::topology_refresh;
 use crate::options::Settings;
 use crate::platform::Platform;
+use crate::watch_group::Groups;
 
 /// A client for one cluster.
 ///
@@ -57,6 +58,7 @@ use crate::platform::Platform;
 pub struct Client {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) atomic_queues: Arc<Queues>,
+    pub(crate) watches: Arc<Groups>,
 }
 
 impl Client {
@@ -87,7 +89,7 @@ impl Client {
         cluster.add_link(node, found.link, 0);
         let refresh = topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
         cluster.platform.spawn(Box::pin(refresh));
-        Ok(Client { cluster, atomic_queues: Arc::default() })
+        Ok(Client { cluster, atomic_queues: Arc::default(), watches: Arc::default() })
     }
 
     /// Sets the nodes' host names, each as `HOST:PORT`, replacing any set earlier. The client resolves them

@@ -51,6 +51,7 @@ mod retry;
 #[doc(hidden)]
 pub mod system;
 mod watch;
+mod watch_group;
 mod write;
 
 pub use atomic::entry::AtomicEntry;

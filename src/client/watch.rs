@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `state` | what to request next, and when a checkpoint is safe |
 //! | `filter` | causal ordering and deduplication |
-//! | `expiries` | expiry timers |
+//! | `expiries` | one watch's expiry timers |
 
 mod expiries;
 mod filter;
@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -28,10 +29,12 @@ use starling_core::wire::changes::Checkpoint;
 use starling_core::wire::client::{Level, ListKeys, ReadAnswer};
 use thiserror::Error;
 
+use self::expiries::Expiries;
 use self::state::WatchState;
 use super::client::{Client, bytes_of};
 use super::error::ReadError;
 use super::results::reading::Reading;
+use super::watch_group::Group;
 
 /// The minimum and maximum delay between polls. The minimum applies after a change, and the delay grows to
 /// the maximum while the watch is idle.
@@ -144,9 +147,13 @@ impl Watch {
     async fn start(self) -> Result<Changes, ReadError> {
         let lists = self.with_existing && self.after.is_none();
         let now = self.client.cluster.now();
+        let expiries = Expiries::join(&self.client.watches, self.prefix.clone());
         let mut watcher = Watcher {
             client: self.client,
-            state: WatchState::new(self.prefix, self.after.map(|cursor| cursor.0)),
+            group: Arc::clone(&expiries.group),
+            state: WatchState::new(self.prefix, self.after.map(|cursor| cursor.0), expiries),
+            started_at: now,
+            polled_at: now,
             events: VecDeque::new(),
             read_batch: 1,
             reading_since: None,
@@ -160,6 +167,7 @@ impl Watch {
             watcher.events.push_back(WatchEvent::Reset);
         }
         watcher.poll().await?;
+        watcher.started_at = watcher.client.cluster.now();
         let next = |mut watcher: Watcher| async move { Some((watcher.next().await, watcher)) };
         Ok(Changes(stream::unfold(watcher, next).boxed()))
     }
@@ -202,7 +210,12 @@ impl fmt::Debug for Changes {
 /// Runs the requests that a [`WatchState`] asks for.
 struct Watcher {
     client: Client,
+    group: Arc<Group>,
     state: WatchState,
+    /// When the first poll, or the latest reset, ended. The logs show this watch every later change.
+    started_at: Moment,
+    /// When the latest successful poll began.
+    polled_at: Moment,
     events: VecDeque<WatchEvent>,
     /// The number of keys in the next batch of reads.
     read_batch: usize,
@@ -241,6 +254,8 @@ impl Watcher {
     /// discard change history that the watch has yet to fetch.
     async fn step(&mut self) -> Result<(), ReadError> {
         let now = self.client.cluster.now();
+        self.state.offer_timers(self.polled_at);
+        self.state.adopt_timers(self.started_at);
         let listing = self.state.listing().filter(|_| self.state.is_resetting() || self.scan_at <= now);
         let has_unread = self.state.unread().next().is_some();
         let busy = now.since(*self.reading_since.get_or_insert(now));
@@ -261,15 +276,21 @@ impl Watcher {
     async fn poll(&mut self) -> Result<(), ReadError> {
         self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
         self.reading_since = None;
+        let began = self.client.cluster.now();
         let polled = self.client.poll_changes(self.state.poll()).await;
         self.is_poll_failing = polled.is_err();
-        let (page, coordinator) = polled?;
+        let ((page, coordinator), now) = (polled?, self.client.cluster.now());
+        self.polled_at = began;
+        let changed =
+            page.changes.iter().map(|change| &change.key).chain(&page.undecided).chain(&page.collected);
+        self.group.reads.forget(changed, now);
         if page.has_more {
             self.pause = Duration::ZERO;
         } else if !page.changes.is_empty() || !page.undecided.is_empty() {
             self.pause = PAUSE.0;
         }
         if page.is_reset {
+            self.started_at = now;
             self.events.push_back(WatchEvent::Reset);
         }
         for (key, state) in self.state.on_page(page) {
@@ -295,7 +316,10 @@ impl Watcher {
     }
 
     async fn read(&mut self) -> Result<(), ReadError> {
-        let get = |key| self.client.get(key).r(Level::Majority);
+        let get = |key: &Bytes| {
+            let get = self.client.get(key).r(Level::Majority);
+            self.group.reads.read(key.clone(), self.started_at, self.client.cluster.now(), get)
+        };
         let gets: Vec<_> = self.state.unread().take(self.read_batch).map(get).collect();
         self.read_batch = (2 * self.read_batch).min(READ_BATCH.0);
         let mut result = Ok(());

@@ -5,4 +5,5 @@ mod api;
 mod connections;
 pub(crate) mod foreign_clients;
 mod idempotency;
+mod pressure;
 mod proxy;

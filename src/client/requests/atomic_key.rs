@@ -185,7 +185,7 @@ impl AtomicKey {
     }
 
     async fn call(&self, access: Access, function: Function) -> CallResult {
-        let Client { cluster, atomic_queues } = &self.client;
+        let Client { cluster, atomic_queues, .. } = &self.client;
         let options = CallOptions {
             access,
             w: Level::Majority,

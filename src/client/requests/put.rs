@@ -257,7 +257,7 @@ impl Put {
     }
 
     async fn run(self) -> WriteResult {
-        let Put { client: Client { cluster, atomic_queues }, mut plan, replaces } = self;
+        let Put { client: Client { cluster, atomic_queues, .. }, mut plan, replaces } = self;
         if plan.is_keyed {
             plan.repeats = plan.repeats.map(|key| key.of_request(&(&plan.mutation, plan.expiry)));
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::expiries::{Expiries, first_expiry};
 use super::filter::{Order, OrderFilter};
-use starling_core::time::WallTime;
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::changes::{ChangePage, Checkpoint, KeyChange, PollChanges, WatchCursor};
 use starling_core::wire::client::ReadAnswer;
 use starling_core::wire::keys::{KEYS_MAX, KeyRange, ListKeys, ListedKeys};
@@ -53,7 +53,7 @@ enum Purpose {
 impl WatchState {
     /// A watch that starts at the present, or resumes after a checkpoint.
     #[must_use]
-    pub(super) fn new(prefix: Bytes, after: Option<Checkpoint>) -> WatchState {
+    pub(super) fn new(prefix: Bytes, after: Option<Checkpoint>, expiries: Expiries) -> WatchState {
         let purpose = if after.is_some() { Purpose::Resume } else { Purpose::Start };
         let (cursor, undecided) = after.map(|after| (after.cursor, after.undecided)).unzip();
         WatchState {
@@ -61,7 +61,7 @@ impl WatchState {
             is_behind: true,
             filter: OrderFilter::default(),
             undecided: undecided.into_iter().flatten().filter(|key| key.starts_with(&prefix)).collect(),
-            expiries: Expiries::default(),
+            expiries,
             expired: BTreeMap::new(),
             scan: Some(Scan::new(purpose, &prefix)),
             prefix,
@@ -70,8 +70,9 @@ impl WatchState {
 
     /// Forgets what was reported. Every existing key will be reported again before the next checkpoint.
     pub(super) fn reset(&mut self) {
-        let (cursor, scan) = (self.cursor.take(), Some(Scan::new(Purpose::Reset, &self.prefix)));
-        *self = WatchState { cursor, scan, ..WatchState::new(self.prefix.clone(), None) };
+        (self.filter, self.undecided, self.expired) = Default::default();
+        self.expiries.clear();
+        (self.is_behind, self.scan) = (true, Some(Scan::new(Purpose::Reset, &self.prefix)));
     }
 
     /// Whether a reset still has keys to report.
@@ -106,9 +107,7 @@ impl WatchState {
         let must_read =
             |key: &Bytes| is_resuming || self.expiries.contains(key) || self.expired.contains_key(key);
         self.undecided.extend(page.collected.into_iter().filter(must_read));
-        while let Some((key, at)) = self.expiries.pop_due(page.cursor.caught_up_at) {
-            self.expired.insert(key, at);
-        }
+        self.expired.extend(self.expiries.take_due(page.cursor.caught_up_at));
         (self.cursor, self.is_behind) = (Some(page.cursor), page.has_more);
         self.scan.take_if(|scan| scan.is_done() && !page.has_more);
         self.filter.trim(self.is_behind);
@@ -134,6 +133,22 @@ impl WatchState {
         }
         let rest = scan.rest.take().zip(listed.through);
         scan.rest = rest.map(|(rest, last)| rest.after(&last));
+    }
+
+    /// Offers this watch's timers to the other watches of its group, if they reflect the poll that began at `polled_at`.
+    pub(super) fn offer_timers(&self, polled_at: Moment) {
+        if !self.is_behind && self.undecided.is_empty() {
+            self.expiries.set_current_at(polled_at);
+        }
+    }
+
+    /// Copies other watches' timers for the listed keys, which saves reading them. The logs show this watch every change
+    /// after `started_at`.
+    pub(super) fn adopt_timers(&mut self, started_at: Moment) {
+        if let Some(scan) = self.scan.as_mut().filter(|scan| scan.purpose != Purpose::Reset) {
+            // A resumed watch reports maps, so it needs their values.
+            self.expiries.adopt(&mut scan.unread, started_at, scan.purpose == Purpose::Start);
+        }
     }
 
     /// The keys to read from a majority now, most urgent first. A read returns the key's present state, so it
@@ -162,7 +177,7 @@ impl WatchState {
             return self.record(key, state, order);
         }
         if !self.expiries.contains(key) {
-            self.expiries.set(key, expiry);
+            self.expiries.set(key, state);
         }
         false
     }
@@ -180,7 +195,7 @@ impl WatchState {
         match order {
             Order::Newer | Order::Same => {
                 self.expired.remove(key);
-                self.expiries.set(key, first_expiry(state));
+                self.expiries.set(key, state);
             }
             Order::Unknown => drop(self.undecided.insert(key.clone())),
             Order::Older => {}

@@ -1,14 +1,22 @@
 //! Tests of the client's side of a watch.
 
-use bytes::Bytes;
+use std::pin::pin;
 
+use bytes::Bytes;
+use futures_lite::future::{self, FutureExt, block_on};
+
+use super::expiries::Expiries;
 use super::state::WatchState;
+use crate::lock::lock;
+use crate::results::reading::Reading;
+use crate::watch_group::Groups;
+use crate::watch_group::reads::SharedReads;
 use starling_core::causality::{ClusterSecret, ContextToken, Dot, Sibling, VersionVector};
-use starling_core::id::{Actor, ClusterId};
+use starling_core::id::{Actor, ClusterId, NodeId};
 use starling_core::ring::version::RingVersion;
 use starling_core::rng::Rng;
-use starling_core::time::{Timestamp, WallTime};
-use starling_core::wire::changes::{ChangePage, KeyChange, Lineage, WatchCursor};
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::changes::{ChangePage, Checkpoint, KeyChange, Lineage, WatchCursor};
 use starling_core::wire::client::{ListedKeys, ReadAnswer};
 
 const KEY: Bytes = Bytes::from_static(b"k");
@@ -50,8 +58,12 @@ fn page(now: u64) -> ChangePage {
     ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more: false }
 }
 
+fn member(groups: &Groups, after: Option<Checkpoint>) -> WatchState {
+    WatchState::new(Bytes::new(), after, Expiries::join(groups, Bytes::new()))
+}
+
 fn watch() -> WatchState {
-    WatchState::new(Bytes::new(), None)
+    member(&Groups::default(), None)
 }
 
 /// Whether a logged state is delivered.
@@ -123,7 +135,7 @@ fn checkpoints_carry_undecided_keys_while_the_watch_is_behind() {
     let mut watch = watch();
     watch.on_page(ChangePage { undecided: vec![KEY], has_more: true, ..page(0) });
     assert!(!reads(&watch));
-    let mut resumed = WatchState::new(Bytes::new(), Some(watch.checkpoint().unwrap()));
+    let mut resumed = member(&Groups::default(), Some(watch.checkpoint().unwrap()));
     resumed.on_page(page(0));
     assert!(resumed.checkpoint().is_none() && reads(&resumed));
     assert!(resumed.on_read(&KEY, &state(&[11], &[11])));
@@ -156,8 +168,7 @@ fn expiry_is_reported_once_although_clocks_differ() {
 fn only_a_resumed_watch_reports_keys_that_expired_before_it_started() {
     let mut first = watch();
     first.on_page(page(0));
-    for (mut watch, is_resumed) in
-        [(WatchState::new(Bytes::new(), first.checkpoint()), true), (watch(), false)]
+    for (mut watch, is_resumed) in [(member(&Groups::default(), first.checkpoint()), true), (watch(), false)]
     {
         watch.on_page(ChangePage { collected: vec!["gone".into()], ..page(0) });
         assert_eq!(reads(&watch) && watch.on_read(&"gone".into(), &state(&[], &[])), is_resumed);
@@ -174,7 +185,7 @@ fn only_a_resumed_watch_reports_keys_that_expired_before_it_started() {
 fn resumed_watch_reports_a_map_that_may_have_lost_a_field() {
     let mut first = watch();
     first.on_page(page(0));
-    let mut watch = WatchState::new(Bytes::new(), first.checkpoint());
+    let mut watch = member(&Groups::default(), first.checkpoint());
     watch.on_page(page(0));
     watch.on_listed(ListedKeys { keys: vec![KEY], undecided: vec![0], through: None });
     let fields = vec![starling_core::causality::FieldTag { dot: dot(11), name_len: 1 }];
@@ -188,4 +199,79 @@ fn counter_does_not_return_to_its_total_from_before_an_expiry() {
     watch.on_page(page(100));
     assert!(reads(watch) && watch.on_read(&KEY, &state(&[22], &[11, 22])));
     assert!(!read(watch, total()), "from a node whose clock is behind");
+}
+
+#[test]
+fn equal_timers_are_stored_once_but_each_watch_cancels_only_its_own() {
+    let groups = Groups::default();
+    let (group, _) = groups.join();
+    let timers = || lock(&group.timers).len();
+    let mut watches = [(); 3].map(|()| member(&groups, None));
+    for watch in &mut watches {
+        assert!(log(watch, expiring(state(&[11], &[11]), 100), None));
+    }
+    assert_eq!(timers(), 1);
+    let [mut ahead, mut behind, closed] = watches;
+    assert!(log(&mut ahead, expiring(state(&[21], &[21]), 200), None));
+    drop(closed);
+    ahead.on_page(page(100));
+    behind.on_page(page(100));
+    assert!(!reads(&ahead) && reads(&behind) && timers() == 1);
+    ahead.reset();
+    assert_eq!(timers(), 0);
+    let crowd = Vec::from_iter((0..200).map(|_| groups.join()));
+    assert!(!std::sync::Arc::ptr_eq(&crowd[199].0, &group), "a full group is followed by another");
+}
+
+#[test]
+fn scan_adopts_timers_only_from_a_watch_that_has_caught_up_since_it_started() {
+    let groups = Groups::default();
+    let mut first = member(&groups, None);
+    let fields = vec![starling_core::causality::FieldTag { dot: dot(11), name_len: 1 }];
+    log(&mut first, ReadAnswer { fields, ..expiring(state(&[11], &[11]), 100) }, None);
+    let [mut new, mut resumed] = [None, first.checkpoint()].map(|after| {
+        let mut watch = member(&groups, after);
+        watch.on_page(page(0));
+        watch.on_listed(ListedKeys { keys: vec![KEY], undecided: vec![0], through: None });
+        watch
+    });
+    let must_read = |watch: &mut WatchState| {
+        watch.adopt_timers(Moment(5));
+        reads(watch)
+    };
+    first.offer_timers(Moment(4));
+    assert!(must_read(&mut new), "the key may have changed in between");
+    first.on_page(ChangePage { has_more: true, ..page(0) });
+    first.offer_timers(Moment(6));
+    assert!(must_read(&mut new), "the first watch is behind");
+    first.on_page(page(0));
+    first.offer_timers(Moment(7));
+    assert!(!must_read(&mut new) && must_read(&mut resumed));
+    drop(first);
+    new.on_page(page(100));
+    assert!(reads(&new) && new.on_read(&KEY, &state(&[], &[11])));
+}
+
+#[test]
+fn read_is_shared_unless_it_may_be_outdated() {
+    let shared = SharedReads::default();
+    // The coordinator shows whose read it was.
+    let read = |since, now, values: &[u64]| {
+        let reading = Reading::new(KEY, state(values, &[11]), NodeId(now));
+        let get = async move {
+            future::yield_now().await;
+            Ok(reading)
+        };
+        shared.read(KEY, Moment(since), Moment(now), get.boxed())
+    };
+    let reader = |since, now, values| block_on(read(since, now, values)).unwrap().coordinator().0;
+    let mut suspended = pin!(read(0, 1, &[11]));
+    assert!(block_on(future::poll_once(&mut suspended)).is_none());
+    assert_eq!(reader(0, 2, &[11]), 1, "in flight");
+    assert_eq!(reader(0, 3, &[]), 3, "values are not kept");
+    assert_eq!(reader(0, 4, &[]), 3, "an absence is");
+    assert_eq!(reader(3, 5, &[]), 5, "it began before this watch");
+    shared.forget([KEY].iter(), Moment(6));
+    assert_eq!(reader(0, 7, &[]), 7, "the key has changed");
+    assert_eq!(reader(0, 2_000_000, &[]), 2_000_000, "it is too old");
 }
