@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_lite::future;
 use futures_lite::stream::{self, StreamExt};
 use hyper::StatusCode;
+use serde::Serialize;
 use starling_client::{BadCursor, Changes, Cursor, Role, WatchEvent};
 
 use super::access::Caller;
@@ -34,6 +35,13 @@ struct EventStream {
     prefix: Bytes,
     changes: Changes,
     _permit: Permit,
+}
+
+#[derive(Serialize)]
+struct WaitingJson<'a> {
+    event: &'static str,
+    #[serde(flatten)]
+    error: &'a HttpError,
 }
 
 /// Starts a watch. It reports the writes that begin after the response headers are sent.
@@ -85,7 +93,11 @@ fn event_stream(body: Body) -> Response {
 }
 
 fn waiting_event(error: &HttpError) -> String {
-    format!("retry: {}\nevent: waiting\ndata: {}\n\n", RECONNECT_DELAY.as_millis(), to_line(error))
+    format!(
+        "retry: {}\nevent: waiting\ndata: {}\n\n",
+        RECONNECT_DELAY.as_millis(),
+        to_line(&WaitingJson { event: "waiting", error })
+    )
 }
 
 /// Waits until the server begins to shut down, then returns an error.

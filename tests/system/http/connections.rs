@@ -64,7 +64,7 @@ fn only_anonymous_connections_are_evicted() {
 
     let _others = [(); 2].map(|()| authenticated(&address, &cluster.token));
     http.get("/v1/keys").is(503, "3 connections");
-    http.get("/v1/watch").is(200, "retry: 1000\nevent: waiting\n");
+    http.get("/v1/watch").is(200, "retry: 1000\nevent: waiting\ndata: {\"event\":\"waiting\",\"error\":{");
     http.get("/health").is(200, "");
 }
 
