@@ -1,7 +1,7 @@
 //! HTTP/3, served on the node's QUIC port.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_io::Timer;
 use async_std::channel::Receiver;
@@ -22,7 +22,7 @@ use super::limits::{
     ANONYMOUS_MAX, BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, READ_TIMEOUT,
     STREAMS_MAX,
 };
-use super::message::{Body, Request, Response};
+use super::message::{Body, Request, Response, set_header};
 use super::{Gateway, faults};
 
 /// How many bytes h3 may read ahead on a stream. This is larger than the header limit, so that slightly
@@ -117,10 +117,12 @@ async fn answer(
     let body = stream::try_unfold((receiving, budget), next_chunk).fuse().boxed();
     let mut request = Request::new(head.into_parts().0, body);
     let response = faults::respond(&gateway, &peer, &mut request, false).await;
-    let Some(response) = response else {
+    let Some(mut response) = response else {
         sending.stop_stream(Code::H3_REQUEST_CANCELLED);
         return None;
     };
+    // hyper does this for HTTP/1.1.
+    set_header(&mut response, "date", Some(httpdate::fmt_http_date(SystemTime::now())));
     let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body(SKIP_PAUSE_MAX)).await;
     if sent.is_none() {
         // Simply dropping the stream would make the response look complete.

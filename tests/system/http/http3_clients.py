@@ -53,6 +53,7 @@ def with_curl():
         conforms(client.put("/v1/keys/large", data=LARGEST * 20), 413, "Error")
         read = client.get("/v1/keys/large")
         assert (read.content, read.http_version) == (LARGEST, CurlHttpVersion.V3)
+        assert read.headers["date"].endswith(" GMT")
         assert client.head("/v1/keys/large").headers["content-length"] == str(len(LARGEST))
         conforms(client.put("/v1/keys/large?blind", data=b"second"), 200, "Written")
         conforms(client.get("/v1/keys/large?json"), 200, "Reading")
