@@ -6,11 +6,11 @@ mod cluster;
 mod direct_reads;
 #[cfg(feature = "cli")]
 mod import;
+mod limits;
 #[cfg(feature = "server")]
 mod manual;
 mod outcomes;
 mod public_api;
-mod ranges;
 mod reading;
 #[cfg(feature = "server")]
 mod real;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Problem};
 use thiserror::Error;
 
@@ -29,6 +30,10 @@ pub struct DeletePrefix {
     w: Level,
     deadline: Duration,
     wait_for_owners: Duration,
+    /// No request runs beyond this time.
+    ends_at: Moment,
+    /// After this time, the deletion stops as if it had reached its limit.
+    last_start: Moment,
 }
 
 /// The result of a prefix deletion.
@@ -91,6 +96,8 @@ impl Client {
             w: Level::default(),
             deadline: self.cluster.options.deadlines.request,
             wait_for_owners: Duration::MAX,
+            ends_at: Moment::NEVER,
+            last_start: Moment::NEVER,
         }
     }
 }
@@ -128,6 +135,23 @@ impl DeletePrefix {
         DeletePrefix { wait_for_owners: at_most, ..self }
     }
 
+    /// Limits the time of the whole deletion or count, from now. After half of it, a deletion finishes the keys that it
+    /// has started on, and returns [`PrefixDeletion::next`].
+    #[doc(hidden)]
+    pub fn within(self, time: Duration) -> DeletePrefix {
+        let now = self.client.cluster.now();
+        DeletePrefix { ends_at: now + time, last_start: now + time / 2, ..self }
+    }
+
+    /// The time limit for a request that starts now.
+    fn time_left(&self) -> Duration {
+        self.ends_at.since(self.client.cluster.now()).min(self.deadline)
+    }
+
+    fn is_late(&self) -> bool {
+        self.client.cluster.now() > self.last_start
+    }
+
     /// Counts the matching keys, including leases and regardless of the limit. Deletes nothing.
     pub async fn count(&self) -> Result<u64, DeletePrefixError> {
         let (mut count, mut next) = (0, Some(self.after.clone()));
@@ -145,7 +169,7 @@ impl DeletePrefix {
             return Err(Problem::new(Code::BadRequest, "the prefix is empty, which would delete every key"));
         }
         let list = self.client.list(&self.prefix).after(after).limit(keys_max.min(PAGE_KEYS) as usize);
-        let list = list.deadline(self.deadline).wait_for_owners(self.wait_for_owners);
+        let list = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners);
         list.await.map_err(|error| error.problem().clone())
     }
 
@@ -157,27 +181,33 @@ impl DeletePrefix {
             let page =
                 page.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
             left = left.saturating_sub(page.keys.len() as u64);
-            self.delete_keys(page.keys, &mut done).await?;
-            done.next = page.next;
+            let handled = self.delete_keys(&page.keys, &mut done).await?;
+            done.next =
+                if handled < page.keys.len() { Some(page.keys[handled - 1].clone()) } else { page.next };
+            if self.is_late() {
+                break;
+            }
         }
         Ok(done)
     }
 
+    /// Returns how many of the first keys it has handled: all, unless time is short.
     async fn delete_keys(
         &self,
-        keys: Vec<Bytes>,
+        keys: &[Bytes],
         done: &mut PrefixDeletion,
-    ) -> Result<(), DeletePrefixError> {
+    ) -> Result<usize, DeletePrefixError> {
         // Start no more deletes after a failure, since each could wait out its whole deadline.
         let has_failed = &AtomicBool::new(false);
-        let deletes = keys.into_iter().map(|key| async move {
-            if has_failed.load(Ordering::Relaxed) {
+        let deletes = keys.iter().cloned().enumerate().map(|(place, key)| async move {
+            if has_failed.load(Ordering::Relaxed) || (place > 0 && self.is_late()) {
                 return None;
             }
             Some(self.delete_key(key).await.inspect_err(|_| has_failed.store(true, Ordering::Relaxed)))
         });
-        let (mut first_problem, mut unknown) = (None, 0);
+        let (mut first_problem, mut unknown, mut handled) = (None, 0, 0);
         for result in self.client.batch(Vec::from_iter(deletes)).await.into_iter().flatten() {
+            handled += 1;
             match result {
                 Ok(KeyOutcome::Deleted) => done.deleted += 1,
                 Ok(KeyOutcome::Lease) => done.leases_kept += 1,
@@ -189,11 +219,11 @@ impl DeletePrefix {
             }
         }
         first_problem
-            .map_or(Ok(()), |problem| Err(DeletePrefixError { deleted: done.deleted, unknown, problem }))
+            .map_or(Ok(handled), |problem| Err(DeletePrefixError { deleted: done.deleted, unknown, problem }))
     }
 
     async fn delete_key(&self, key: Bytes) -> Result<KeyOutcome, WriteError> {
-        let get = self.client.get(&key).deadline(self.deadline).wait_for_owners(self.wait_for_owners);
+        let get = self.client.get(&key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners);
         let reading =
             get.await.map_err(|error| WriteError::NotApplied { problem: error.problem().clone() })?;
         if reading.is_absent() {
@@ -203,7 +233,7 @@ impl DeletePrefix {
             return Ok(KeyOutcome::Lease);
         }
         let delete = self.client.delete_with(reading.context()).replacing_current().w(self.w);
-        delete.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
+        delete.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).await?;
         Ok(KeyOutcome::Deleted)
     }
 }

@@ -38,6 +38,8 @@ pub struct Lease {
     version: u64,
     /// When the latest renewal was requested; `None` once the lease is lost.
     held_since: Option<Asked>,
+    /// No request runs beyond this time.
+    ends_at: Moment,
 }
 
 /// The start of a lease term. It is recorded before the request to acquire or renew the lease is sent.
@@ -74,6 +76,11 @@ pub enum Acquired {
     Taken(Found),
 }
 
+/// The time limit for one of several requests that must end by `ends_at`.
+fn deadline(client: &Client, ends_at: Moment) -> Duration {
+    ends_at.since(client.cluster.now()).min(client.cluster.options.deadlines.request)
+}
+
 /// Tries once to acquire a lease.
 pub(crate) async fn acquire(
     client: &Client,
@@ -81,6 +88,7 @@ pub(crate) async fn acquire(
     holder: &[u8],
     ttl: Duration,
     operation: Option<OperationId>,
+    ends_at: Moment,
 ) -> Result<Acquired, WriteError> {
     if ttl < TTL_MIN {
         let message =
@@ -93,19 +101,22 @@ pub(crate) async fn acquire(
         operation.map_or_else(|| client.cluster.with_rng(|rng| rng.bits()), |operation| operation.nonce);
     let holder =
         Bytes::from([holder, Lease::MARKER.as_bytes(), format!(" {nonce:016x}").as_bytes()].concat());
-    let put = client.put_if(&name, Condition::Absent, holder.clone()).ttl(ttl);
+    let put =
+        client.put_if(&name, Condition::Absent, holder.clone()).ttl(ttl).deadline(deadline(client, ends_at));
     let put = if let Some(operation) = operation { put.idempotency_key(operation) } else { put };
     let version = match put.await {
         Ok(Decided::Done(receipt)) => receipt.version().unwrap_or_default(),
         Ok(Decided::NotDone(found)) => return Ok(Acquired::Taken(found)),
         Err(error @ WriteError::NotApplied { .. }) => return Err(error),
-        Err(error @ WriteError::Unknown(_)) => match client.get(&name).await {
-            Ok(reading) if reading.values() == [holder.clone()] => reading.version().unwrap_or_default(),
-            _ => return Err(error),
-        },
+        Err(error @ WriteError::Unknown(_)) => {
+            match client.get(&name).deadline(deadline(client, ends_at)).await {
+                Ok(reading) if reading.values() == [holder.clone()] => reading.version().unwrap_or_default(),
+                _ => return Err(error),
+            }
+        }
     };
     let (client, held_since) = (client.clone(), operation.is_none().then_some(asked));
-    Ok(Acquired::Held(Lease { client, name, holder, ttl, token: version, version, held_since }))
+    Ok(Acquired::Held(Lease { client, name, holder, ttl, token: version, version, held_since, ends_at }))
 }
 
 impl Lease {
@@ -145,7 +156,7 @@ impl Lease {
         loop {
             let condition = Condition::Version(self.version);
             let write = self.client.put_if(&self.name, condition, self.holder.clone()).ttl(self.ttl);
-            match write.await? {
+            match write.deadline(deadline(&self.client, self.ends_at)).await? {
                 Decided::Done(receipt) => {
                     self.version = receipt.version().unwrap_or_default();
                     self.held_since = Some(asked);
@@ -163,11 +174,19 @@ impl Lease {
     /// Releases the lease, so that other clients can acquire it immediately.
     pub async fn release(mut self) -> Result<(), WriteError> {
         loop {
-            match self.client.delete_if(&self.name, Condition::Version(self.version)).await? {
+            let delete = self.client.delete_if(&self.name, Condition::Version(self.version));
+            match delete.deadline(deadline(&self.client, self.ends_at)).await? {
                 Decided::NotDone(found) if self.adopt(&found) => {}
                 Decided::Done(_) | Decided::NotDone(_) => return Ok(()),
             }
         }
+    }
+
+    /// Limits the total time of all later requests through this handle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(self, time: Duration) -> Lease {
+        Lease { ends_at: self.client.cluster.now() + time, ..self }
     }
 
     /// Handles a renewal that took effect even though its outcome was reported as unknown: if `found` is a
@@ -205,20 +224,22 @@ impl Client {
         holder: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Acquired, WriteError> {
-        acquire(self, bytes_of(name), holder.as_ref(), ttl, None).await
+        acquire(self, bytes_of(name), holder.as_ref(), ttl, None, Moment::NEVER).await
     }
 
-    /// Like [`acquire`](Client::acquire), but a repetition returns the same lease. An earlier attempt may have begun its term,
-    /// so it has no [remaining](Lease::remaining) time until it is [renewed](Lease::renew).
+    /// Like [`acquire`](Client::acquire), but [`within`](Lease::within) a time limit. With an `operation`, a repetition
+    /// returns the same lease. An earlier attempt may have begun its term, so it then has no
+    /// [remaining](Lease::remaining) time until it is [renewed](Lease::renew).
     #[doc(hidden)]
-    pub async fn acquire_once(
+    pub async fn acquire_within(
         &self,
-        operation: OperationId,
+        time: Duration,
+        operation: Option<OperationId>,
         name: &[u8],
         holder: &[u8],
         ttl: Duration,
     ) -> Result<Acquired, WriteError> {
-        acquire(self, bytes_of(name), holder, ttl, Some(operation)).await
+        acquire(self, bytes_of(name), holder, ttl, operation, self.cluster.now() + time).await
     }
 
     /// Returns a handle to the lease `name` from its [id](Lease::id), or `None` if the id is malformed. Sends
@@ -227,6 +248,15 @@ impl Client {
     pub fn resume_lease(&self, name: impl AsRef<[u8]>, id: &str) -> Option<Lease> {
         let (token, ttl, holder) = codec::decode(&URL_SAFE_NO_PAD.decode(id).ok()?).ok()?;
         let (client, name) = (self.clone(), bytes_of(name));
-        Some(Lease { client, name, holder, ttl, token, version: token, held_since: None })
+        Some(Lease {
+            client,
+            name,
+            holder,
+            ttl,
+            token,
+            version: token,
+            held_since: None,
+            ends_at: Moment::NEVER,
+        })
     }
 }

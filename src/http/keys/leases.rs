@@ -21,10 +21,8 @@ impl KeyRequest<'_> {
                 "holder: at most {HOLDER_BYTES_MAX} bytes are allowed"
             )));
         }
-        let acquired = match self.operation {
-            Some(operation) => self.client.acquire_once(operation, &self.key, &holder, ttl).await?,
-            None => self.client.acquire(&self.key, holder, ttl).await?,
-        };
+        let acquired =
+            self.client.acquire_within(self.time_left(), self.operation, &self.key, &holder, ttl).await?;
         Ok(match acquired {
             Acquired::Held(lease) if self.operation.is_some() => renew(lease).await.map_err(|error| {
                 // The lease has been written, and only 504 admits that something may have changed.
@@ -54,6 +52,7 @@ impl KeyRequest<'_> {
 
     fn lease(&self) -> Result<Lease, HttpError> {
         let lease = self.query.parsed("id", |id| Ok(self.client.resume_lease(&self.key, id)))?.flatten();
+        let lease = lease.map(|lease| lease.within(self.time_left()));
         lease.ok_or_else(|| HttpError::bad_request("id must be the id that acquiring the lease returned"))
     }
 }

@@ -89,7 +89,10 @@ impl KeyRequest<'_> {
         let key = |name| self.gateway.namespace.key(self.query.bytes(name).unwrap_or_default());
         let deletion = self.client.delete_prefix(key("prefix")).after(key("after")).w(self.level("w")?);
         let deletion = deletion.limit(self.limit()?.unwrap_or(LISTED_KEYS_MAX) as u64);
-        let deletion = deletion.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+        let deletion = deletion
+            .deadline(self.time_left())
+            .within(self.time_left())
+            .wait_for_owners(self.wait_for_owners());
         if self.query.flag("dry_run")? {
             let count = deletion.count().await.map_err(|error| error.problem)?;
             return Ok(json(StatusCode::OK, &json!({"count": count})));

@@ -1,4 +1,4 @@
-//! The limits of listings and prefix deletions, in bytes and in time.
+//! The limits of requests that are made of several, in bytes and in time.
 
 use super::*;
 
@@ -39,4 +39,31 @@ fn reads_of_a_listing_share_its_deadline() {
     assert_eq!((page.keys.len(), page.next), (10, Some("009".into())));
     let is_late = |frame: &ClientFrame| matches!(&frame.request, Request::Read(read) if read.key > "500");
     assert!(!cluster.seen().iter().any(|(_, frame)| is_late(frame)), "a read began after the deadline");
+}
+
+#[test]
+fn prefix_deletion_within_a_time_limit_says_where_to_continue() {
+    let cluster = Cluster::start(3, |_, frame| match &frame.request {
+        Request::ListKeys(_) => {
+            let keys = keys((0..1_000).map(|number| format!("k{number:03}")));
+            Reaction::Answer(Answer::Keys(ListedKeys { keys, undecided: vec![], through: None }))
+        }
+        Request::Write(_) => Reaction::Later(SHORT, committed(1)),
+        _ => Reaction::Answer(value("v")),
+    });
+    let client = cluster.dialled_client(cluster.options());
+    let done = block_on(client.delete_prefix("k").within(Duration::from_secs(4)).into_future()).unwrap();
+    assert!(done.deleted < 1_000);
+    assert_eq!(done.next, Some(format!("k{:03}", done.deleted - 1).into()));
+}
+
+#[test]
+fn requests_for_a_lease_share_a_time_limit() {
+    let cluster = Cluster::start(3, |_, _| Reaction::Silence);
+    let client = cluster.dialled_client(cluster.options());
+    let acquired = block_on(client.acquire_within(SHORT, None, b"job", b"me", Duration::from_secs(30)));
+    assert!(matches!(acquired, Err(WriteError::Unknown(_))));
+    let is_short_write =
+        |frame: &ClientFrame| matches!(frame.request, Request::Write(_)) && frame.deadline_ms <= 300;
+    assert!(cluster.seen().iter().all(|(_, frame)| is_short_write(frame)), "no time is left for the read");
 }
