@@ -4,6 +4,7 @@ use hyper::StatusCode;
 use serde::Serialize;
 use starling_client::{Code, Problem, ReadError, Reason, WriteError};
 
+use super::limits::BUDGET_BYTES;
 use super::message::{Response, json, set_header};
 use crate::json::ErrorJson;
 
@@ -13,11 +14,14 @@ pub(super) struct HttpError {
     #[serde(skip)]
     pub(super) status: StatusCode,
     error: ErrorJson,
+    /// Set if the request failed only because the [budget](super::budget) had no room for this many bytes.
+    #[serde(skip)]
+    pub(super) room_needed: Option<usize>,
 }
 
 impl HttpError {
     pub(super) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> HttpError {
-        HttpError { status, error: ErrorJson { code, message: message.into() } }
+        HttpError { status, error: ErrorJson { code, message: message.into() }, room_needed: None }
     }
 
     pub(super) fn bad_request(message: impl Into<String>) -> HttpError {
@@ -31,6 +35,11 @@ impl HttpError {
             format!("this server has reached its limit of {max} {what}; retry later or use another one"),
         )
         .into()
+    }
+
+    pub(super) fn no_room(bytes: usize) -> HttpError {
+        let error = HttpError::too_many("MiB of unsent responses", BUDGET_BYTES >> 20);
+        HttpError { room_needed: Some(bytes), ..error }
     }
 
     pub(super) fn into_response(self) -> Response {

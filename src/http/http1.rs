@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_io::{Async, Timer};
 use async_std::future::timeout;
 use bytes::Bytes;
-use futures_lite::{AsyncRead, AsyncWrite, StreamExt, future};
+use futures_lite::{AsyncRead, AsyncWrite, Stream, StreamExt, future, stream};
 use futures_rustls::TlsAcceptor;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -35,6 +35,10 @@ use super::{Gateway, faults};
 const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
 
 const MONITORING_CONNECTIONS_MAX: usize = 16;
+
+/// hyper copies what it is given into its own buffer, outside the budget. It therefore gets a body in slices of this
+/// size, and asks for the next one when it has sent most of the last.
+const SLICE_BYTES: usize = 64 << 10;
 
 /// A listening socket.
 pub(super) struct Listener {
@@ -118,15 +122,12 @@ impl Connection {
 
     /// Serves the connection until it closes. Returns `None` on an error, which affects only this client.
     async fn open(&self, stream: &Async<Socket>, carrier: Carrier) -> Option<()> {
-        if carrier == Carrier::Unix {
-            return self.serve(WriteTimeout::new(stream, BODY_TIMEOUT), carrier, None).await;
-        }
-        // `TCP_USER_TIMEOUT` limits how long sent data may stay unacknowledged. It also drops a connection
-        // whose client has stopped reading; see tcp(7).
+        // `TCP_USER_TIMEOUT` limits how long sent data may stay unacknowledged, even if no write is blocked; see tcp(7).
         #[cfg(target_os = "linux")]
-        let _ = stream.get_ref().set_tcp_user_timeout(Some(BODY_TIMEOUT));
-        #[cfg(not(target_os = "linux"))]
-        let stream = WriteTimeout::new(stream, BODY_TIMEOUT);
+        if carrier != Carrier::Unix {
+            let _ = stream.get_ref().set_tcp_user_timeout(Some(BODY_TIMEOUT));
+        }
+        let stream = WriteTimeout::new(stream);
         if carrier != Carrier::Tls {
             return self.serve(stream, carrier, None).await;
         }
@@ -181,11 +182,20 @@ impl Connection {
         if has_body && !response.status().is_success() {
             async_std::task::spawn(request.skip_body(BODY_TIMEOUT));
         }
-        Ok(response.map(|body| match body {
-            Body::Whole(content) => Full::new(content).boxed_unsync(),
-            Body::Stream(chunks) => {
-                StreamBody::new(chunks.map(|chunk| Ok(Frame::data(chunk)))).boxed_unsync()
-            }
+        Ok(response.map(|body| {
+            let chunks = match body {
+                Body::Whole(content) if content.len() <= SLICE_BYTES => {
+                    return Full::new(content).boxed_unsync();
+                }
+                Body::Whole(content) => stream::once(content).boxed(),
+                Body::Stream(chunks) => chunks,
+            };
+            StreamBody::new(chunks.flat_map(slices).map(|slice| Ok(Frame::data(slice)))).boxed_unsync()
         }))
     }
+}
+
+fn slices(chunk: Bytes) -> impl Stream<Item = Bytes> {
+    let starts = (0..chunk.len()).step_by(SLICE_BYTES);
+    stream::iter(starts.map(move |start| chunk.slice(start..chunk.len().min(start + SLICE_BYTES))))
 }

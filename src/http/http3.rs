@@ -18,6 +18,7 @@ use starling_transport::http3::connection::Connection;
 use starling_transport::http3::streams::ReadBudget;
 
 use super::access::{Carrier, Peer};
+use super::budget::{BUDGET, stalled};
 use super::limits::{
     ANONYMOUS_MAX, BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, READ_TIMEOUT,
     STREAMS_MAX,
@@ -69,8 +70,8 @@ pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Con
 }
 
 /// Serves a connection until it closes. Returns `None` on an error, which affects only this client.
-async fn serve(gateway: Arc<Gateway>, connection: &Http3Connection, peer: Arc<Peer>) -> Option<()> {
-    let (quic, budgets) = Connection::new(connection, BUDGET_BYTES);
+async fn serve(gateway: Arc<Gateway>, client: &Http3Connection, peer: Arc<Peer>) -> Option<()> {
+    let (quic, budgets) = Connection::new(client, BUDGET_BYTES);
     let mut builder = h3::server::builder();
     builder.max_field_section_size(HEAD_BYTES_MAX as u64).send_grease(false);
     let mut connection = timeout(READ_TIMEOUT, builder.build(quic)).await.ok()?.ok()?;
@@ -90,8 +91,13 @@ async fn serve(gateway: Arc<Gateway>, connection: &Http3Connection, peer: Arc<Pe
             continue;
         };
         was_idle = false;
-        let answered =
-            answer(Arc::clone(&gateway), Arc::clone(&peer), accepted.ok()??, budgets.try_iter().last()?);
+        let answered = answer(
+            Arc::clone(&gateway),
+            Arc::clone(&peer),
+            client.clone(),
+            accepted.ok()??,
+            budgets.try_iter().last()?,
+        );
         let permit = running.take(usize::MAX);
         async_std::task::spawn(async move {
             answered.await;
@@ -109,6 +115,7 @@ async fn serve(gateway: Arc<Gateway>, connection: &Http3Connection, peer: Arc<Pe
 async fn answer(
     gateway: Arc<Gateway>,
     peer: Arc<Peer>,
+    client: Http3Connection,
     resolver: RequestResolver<Connection, Bytes>,
     budget: ReadBudget,
 ) -> Option<()> {
@@ -123,7 +130,8 @@ async fn answer(
     };
     // hyper does this for HTTP/1.1.
     set_header(&mut response, "date", Some(httpdate::fmt_http_date(SystemTime::now())));
-    let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body(SKIP_PAUSE_MAX)).await;
+    let (sent, ()) =
+        future::zip(send(&mut sending, response, &client), request.skip_body(SKIP_PAUSE_MAX)).await;
     if sent.is_none() {
         // Simply dropping the stream would make the response look complete.
         sending.stop_stream(Code::H3_REQUEST_CANCELLED);
@@ -149,15 +157,34 @@ async fn next_chunk<S: RecvStream>(
     stream.recv_trailers().await.map(|_| None).map_err(|error| error.to_string())
 }
 
-async fn send(stream: &mut RequestStream<impl SendStream<Bytes>, Bytes>, response: Response) -> Option<()> {
+async fn send(
+    stream: &mut RequestStream<impl SendStream<Bytes>, Bytes>,
+    response: Response,
+    client: &Http3Connection,
+) -> Option<()> {
     let (head, body) = response.into_parts();
-    timeout(BODY_TIMEOUT, stream.send_response(hyper::Response::from_parts(head, ()))).await.ok()?.ok()?;
-    let mut chunks = match body {
-        Body::Whole(content) => stream::once(content).filter(|content| !content.is_empty()).boxed(),
-        Body::Stream(chunks) => chunks,
+    unless_stalled(client, stream.send_response(hyper::Response::from_parts(head, ()))).await?;
+    // QUIC copies the data, so keep a whole body in the budget until the client has acknowledged it.
+    let (_whole, mut chunks) = match body {
+        Body::Whole(content) => {
+            (Some(content.clone()), stream::once(content).filter(|content| !content.is_empty()).boxed())
+        }
+        Body::Stream(chunks) => (None, chunks),
     };
     while let Some(chunk) = chunks.next().await {
-        timeout(BODY_TIMEOUT, stream.send_data(chunk)).await.ok()?.ok()?;
+        unless_stalled(client, stream.send_data(chunk)).await?;
     }
-    timeout(BODY_TIMEOUT, stream.finish()).await.ok()?.ok()
+    unless_stalled(client, stream.finish()).await
+}
+
+/// Progress is measured on the connection, because its streams share its bandwidth.
+async fn unless_stalled<E>(
+    client: &Http3Connection,
+    sent: impl Future<Output = Result<(), E>>,
+) -> Option<()> {
+    let give_up = async {
+        stalled(&BUDGET, || client.bytes_sent()).await;
+        None
+    };
+    future::or(async { timeout(BODY_TIMEOUT, sent).await.ok()?.ok() }, give_up).await
 }

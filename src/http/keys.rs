@@ -5,8 +5,9 @@ mod leases;
 mod maps;
 mod ranges;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use async_std::future::timeout;
 use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Serialize;
@@ -14,37 +15,30 @@ use starling_client::{
     Client, Code, Condition, Context, ContextToken, Decided, Found, Get, Level, NodeId, OperationId, Put,
     Reading, Reason, Receipt, WriteError,
 };
-use starling_core::units::{self, Bare};
 use starling_core::wire::client::Mutation;
 
-use super::Gateway;
+use super::deadline::Deadline;
 use super::error::HttpError;
-use super::limits::{DEADLINE_MAX, Permit, REQUESTS_MAX};
 use super::message::{Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
+use super::{Gateway, not_ready};
 use crate::json::expires_at_ms;
 use crate::text::{self, Text};
-
-/// How long a request without an explicit deadline waits for unreachable replicas.
-const WAIT_FOR_REPLICAS: Duration = Duration::from_secs(1);
 
 /// How far a client's clock may be ahead. Nodes have the same limit, but a less helpful error.
 const IDEMPOTENCY_KEY_AHEAD_MAX: Duration = Duration::from_secs(10);
 
 const CONTEXT_HEADER: &str = "starling-context";
 
-/// A key-value request that has been admitted under the concurrency limit.
+/// A key-value request that has been authorised.
 pub(super) struct KeyRequest<'a> {
     gateway: &'a Gateway,
     client: Client,
     key: Bytes,
     query: &'a Query,
-    /// The deadline that the client asked for, if any.
-    deadline: Option<Duration>,
-    started: Instant,
+    deadline: Deadline,
     /// The operation that the request's `Idempotency-Key` names.
     operation: Option<OperationId>,
-    _permit: Permit,
 }
 
 /// The values that a write replaces.
@@ -81,23 +75,15 @@ struct NotDoneJson {
 }
 
 impl KeyRequest<'_> {
-    pub(super) async fn admit<'a>(
+    pub(super) async fn new<'a>(
         gateway: &'a Gateway,
         key: Bytes,
         query: &'a Query,
+        deadline: Deadline,
         operation: Option<OperationId>,
     ) -> Result<KeyRequest<'a>, HttpError> {
-        let _permit = gateway
-            .requests
-            .take(REQUESTS_MAX)
-            .ok_or_else(|| HttpError::too_many("requests", REQUESTS_MAX))?;
-        let deadline = query.parsed("deadline", |text| match units::span(text, Bare::Refused)? {
-            span if span.is_zero() || span > DEADLINE_MAX => {
-                Err(format!("must be between 1ms and {}s", DEADLINE_MAX.as_secs()))
-            }
-            span => Ok(span),
-        })?;
-        let client = gateway.client().await?;
+        let client = timeout(deadline.left(), gateway.client()).await;
+        let client = client.map_err(|_| not_ready("the node is not responding"))??;
         if operation
             .is_some_and(|operation| operation.started > client.node_time().plus(IDEMPOTENCY_KEY_AHEAD_MAX))
         {
@@ -105,15 +91,15 @@ impl KeyRequest<'_> {
                 "the Idempotency-Key's timestamp is in the future: check your clock",
             ));
         }
-        Ok(KeyRequest { gateway, client, key, query, deadline, started: Instant::now(), operation, _permit })
+        Ok(KeyRequest { gateway, client, key, query, deadline, operation })
     }
 
     fn time_left(&self) -> Duration {
-        self.deadline.unwrap_or(self.gateway.default_deadline()).saturating_sub(self.started.elapsed())
+        self.deadline.left()
     }
 
     fn wait_for_owners(&self) -> Duration {
-        self.deadline.unwrap_or(WAIT_FOR_REPLICAS)
+        self.deadline.wait_for_owners
     }
 
     fn level(&self, name: &str) -> Result<Level, HttpError> {
@@ -178,7 +164,7 @@ impl KeyRequest<'_> {
 
     pub(super) async fn put(self, request: &mut Request, bytes_max: usize) -> Result<Response, HttpError> {
         let value = request.read_body(bytes_max).await?;
-        KeyRequest { started: Instant::now(), ..self }.write(request, Some(value)).await
+        KeyRequest { deadline: self.deadline.restart(), ..self }.write(request, Some(value)).await
     }
 
     /// Puts `value`, or deletes the key if it is `None`.

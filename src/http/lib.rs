@@ -14,6 +14,8 @@
 mod access;
 mod backend;
 mod batch;
+mod budget;
+mod deadline;
 mod error;
 mod faults;
 mod http1;
@@ -26,6 +28,7 @@ mod message;
 mod monitoring;
 mod namespace;
 mod query;
+mod results;
 mod routes;
 mod sidecar;
 pub mod tokens;
@@ -72,7 +75,6 @@ pub struct Gateway {
     namespace: Namespace,
     config: Mutex<Arc<GatewayConfig>>,
     requests: Limiter,
-    bulk_requests: Limiter,
     watches: Limiter,
     /// Open listeners and connections.
     sockets: Limiter,
@@ -118,7 +120,6 @@ impl Gateway {
             http3: config.http.http3.then_some(sender),
             config: Mutex::new(Arc::new(config)),
             requests: Limiter::default(),
-            bulk_requests: Limiter::default(),
             watches: Limiter::default(),
             sockets: Limiter::default(),
             draining: Latch::default(),
@@ -160,11 +161,9 @@ impl Gateway {
         future::or(self.draining.wait(), peer.must_close(self)).await;
     }
 
-    fn admit_bulk_request(&self) -> Result<limits::Permit, HttpError> {
-        let max = limits::BULK_REQUESTS_MAX;
-        self.bulk_requests
-            .take(max)
-            .ok_or_else(|| HttpError::too_many("batches and listings with values", max))
+    fn admit_request(&self) -> Result<limits::Permit, HttpError> {
+        let max = limits::REQUESTS_MAX;
+        self.requests.take(max).ok_or_else(|| HttpError::too_many("requests", max))
     }
 
     fn config(&self) -> Arc<GatewayConfig> {

@@ -27,7 +27,7 @@ pub(super) const CLOSE_GRACE: Duration = Duration::from_millis(250);
 /// The longest deadline that a request may ask for.
 pub(super) const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
-/// Key-value requests in flight. Each buffers at most one value.
+/// Key-value requests in flight. Outside the budget, each buffers at most one value, or one page of keys.
 pub(super) const REQUESTS_MAX: usize = 1_024;
 
 /// Open watches. Lower than the default connection limit, to leave room for other requests.
@@ -36,16 +36,22 @@ pub(super) const WATCHES_MAX: usize = 256;
 /// Keys in one page of a listing.
 pub(super) const LISTED_KEYS_MAX: usize = 10_000;
 
-/// Batches and listings with values in flight. Each buffers many values.
-pub(super) const BULK_REQUESTS_MAX: usize = 32;
+/// The responses that a process has encoded but not yet sent, and the bodies of its large batches.
+pub(super) const BUDGET_BYTES: usize = 128 << 20;
+
+/// The maximum size of a small response, and the part of the budget that only small responses may use.
+pub(super) const SMALL_RESPONSES: (usize, usize) = (16 << 10, 8 << 20);
+
+/// While requests wait for the budget, a client is disconnected if this much time passes without this many bytes.
+pub(super) const STALLED: (Duration, u64) = (Duration::from_secs(2), 64 << 10);
 
 /// How many keys of a batch or a listing are read or written concurrently.
 pub(super) const BULK_CONCURRENCY: usize = 16;
 
-/// The maximum size of a batch. A batch or a listing also stops once its results have reached this size.
+/// The maximum size of a batch. The results of a batch or a listing are limited to the same size.
 pub(super) const BULK_BYTES_MAX: usize = 8 << 20;
 
-/// A batch starts no further operations after this time.
+/// A batch starts no further operations after this time, which includes waiting for the budget.
 pub(super) const BATCH_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// Operations in one batch.

@@ -43,6 +43,13 @@ pub(super) enum Body {
     Stream(Boxed<Bytes>),
 }
 
+impl Body {
+    /// `None` for a stream.
+    pub(super) fn length(&self) -> Option<usize> {
+        if let Body::Whole(content) = self { Some(content.len()) } else { None }
+    }
+}
+
 impl Request {
     pub(super) fn new(head: Parts, body: Boxed<Result<Bytes, String>>) -> Request {
         Request { head, body, body_bytes: 0, meter: None }
@@ -58,6 +65,11 @@ impl Request {
         }
     }
 
+    /// The length of the body, if the client has announced it.
+    pub(super) fn content_length(&self) -> Result<Option<usize>, HttpError> {
+        Ok(self.header("content-length")?.and_then(|length| length.parse().ok()))
+    }
+
     /// Reads the whole body.
     pub(super) async fn read_body(&mut self, bytes_max: usize) -> Result<Bytes, HttpError> {
         let is_encoded =
@@ -71,7 +83,7 @@ impl Request {
             Problem::new(Code::ValueTooLarge, format!("the body exceeds the limit of {bytes_max} bytes"))
                 .into()
         };
-        let announced = self.header("content-length")?.and_then(|length| length.parse::<usize>().ok());
+        let announced = self.content_length()?;
         if announced > Some(bytes_max) {
             return Err(too_large());
         }

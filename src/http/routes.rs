@@ -9,6 +9,8 @@ use starling_client::{ClientFault, Code, Problem};
 use starling_transport::Role;
 
 use super::access::{Caller, Carrier, Peer, check_origin, refuse_web_pages};
+use super::budget::{BUDGET, Room};
+use super::deadline::Deadline;
 use super::error::HttpError;
 use super::keys::KeyRequest;
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
@@ -47,6 +49,14 @@ enum Action {
     Health,
     Ready,
     OpenApi,
+}
+
+impl Action {
+    /// Whether the request counts towards the limits. Probes and metrics must work under any load.
+    fn is_limited(self) -> bool {
+        use Action::{Health, Metrics, OpenApi, Ready, Status, Watch};
+        !matches!(self, Watch | Status | Metrics | Health | Ready | OpenApi)
+    }
 }
 
 struct Route {
@@ -157,7 +167,7 @@ pub(super) async fn respond(
     is_overflow: bool,
     fault: &mut Option<ClientFault>,
 ) -> Response {
-    let config = gateway.config();
+    let (config, room) = (gateway.config(), BUDGET.room());
     let allowed = if peer.carrier == Carrier::Monitoring {
         Ok(None)
     } else if gateway.is_open() {
@@ -166,12 +176,12 @@ pub(super) async fn respond(
         check_origin(request, peer, &config)
     };
     let (origin, result) = match allowed {
-        Ok(origin) => (origin, dispatch(gateway, peer, request, is_overflow, Some(fault)).await),
+        Ok(origin) => (origin, dispatch(gateway, peer, request, &room, is_overflow, Some(fault)).await),
         Err(error) => (None, Err(error)),
     };
     let mut response = result.unwrap_or_else(HttpError::into_response);
     monitoring::count_response(peer.carrier, response.status());
-    let length = if let Body::Whole(content) = response.body() { Some(content.len()) } else { None };
+    let length = response.body().length();
     if let Some(meter) = &request.meter {
         // A missing key, a conflict and a failed precondition are normal results.
         let has_failed = !matches!(response.status().as_u16(), ..400 | 404 | 409 | 412);
@@ -188,15 +198,19 @@ pub(super) async fn respond(
     set_header(&mut response, "alt-svc", node.map(|node| format!("h3=\":{}\"", node.address().port())));
     if request.head.method == Method::HEAD {
         *response.body_mut() = Body::Whole(Bytes::new());
+    } else if let Body::Whole(content) = response.body_mut() {
+        *content = room.attach(std::mem::take(content));
     }
     response
 }
 
-/// `fault` receives the lab's client fault. It is `None` for the parts of a batch, which counts as one write.
+/// `fault` receives the lab's client fault. It is `None` for the parts of a batch, which counts as one write,
+/// and as one request towards the limits.
 pub(super) async fn dispatch(
     gateway: &Arc<Gateway>,
     peer: &Arc<Peer>,
     request: &mut Request,
+    room: &Room,
     is_overflow: bool,
     fault: Option<&mut Option<ClientFault>>,
 ) -> Result<Response, HttpError> {
@@ -243,11 +257,42 @@ pub(super) async fn dispatch(
             route.method, route.path
         )));
     }
+    let is_limited = route.action.is_limited() && fault.is_some();
     if let Some(fault) = fault {
         faults::choose(gateway, &request.head.method, fault).await?;
     }
-    let keys = KeyRequest::admit(gateway, key.unwrap_or_default(), query, operation);
-    match route.action {
+    let (key, deadline) = (key.unwrap_or_default(), Deadline::start(query, gateway.default_deadline())?);
+    let is_read = route.method == "GET";
+    loop {
+        let permit = is_limited.then(|| gateway.admit_request()).transpose()?;
+        let keys = KeyRequest::new(gateway, key.clone(), query, deadline, operation);
+        let result =
+            execute(route.action, gateway, peer, request, query, room, keys).await.and_then(|response| {
+                // The response to a write that may have changed something must be sent, even over the budget.
+                if is_limited && (is_read || response.status().is_client_error()) {
+                    room.try_hold(response.body().length().unwrap_or(0))?;
+                }
+                Ok(response)
+            });
+        let Err(HttpError { room_needed: Some(bytes), .. }) = result else { return result };
+        if !is_read {
+            return result;
+        }
+        drop((permit, result));
+        room.wait_within(deadline.left(), bytes).await?;
+    }
+}
+
+async fn execute<'a>(
+    action: Action,
+    gateway: &Arc<Gateway>,
+    peer: &Arc<Peer>,
+    request: &mut Request,
+    query: &Query,
+    room: &Room,
+    keys: impl Future<Output = Result<KeyRequest<'a>, HttpError>>,
+) -> Result<Response, HttpError> {
+    match action {
         Action::GetValue | Action::Get => keys.await?.get().await,
         Action::GetEntry => keys.await?.get_entry().await,
         Action::Put => keys.await?.put(request, gateway.config().value_bytes_max).await,
@@ -260,14 +305,8 @@ pub(super) async fn dispatch(
         Action::AcquireLease => keys.await?.acquire_lease().await,
         Action::RenewLease => keys.await?.renew_lease().await,
         Action::ReleaseLease => keys.await?.release_lease().await,
-        Action::Batch => {
-            let _permit = gateway.admit_bulk_request()?;
-            Ok(batch::run(gateway, peer, batch::parse(request).await?).await)
-        }
-        Action::List => {
-            let _permit = query.flag("values")?.then(|| gateway.admit_bulk_request()).transpose()?;
-            keys.await?.list().await
-        }
+        Action::Batch => batch::run(gateway, peer, request, room).await,
+        Action::List => keys.await?.list(room).await,
         Action::DeletePrefix => keys.await?.delete_prefix(request).await,
         Action::Watch => {
             watch::open(gateway, Caller::of(peer, request, query)?, request.header("last-event-id")?, query)

@@ -10,12 +10,14 @@ use futures_lite::future;
 use futures_lite::stream::{self, StreamExt};
 use hyper::StatusCode;
 use serde::Serialize;
-use starling_client::{BadCursor, Changes, Cursor, Role, WatchEvent};
+use starling_client::{BadCursor, Changes, Cursor, ReadError, Role, WatchEvent};
 
 use super::access::Caller;
+use super::budget::BUDGET;
 use super::error::HttpError;
 use super::limits::{Permit, WATCHES_MAX};
 use super::message::{Body, Response, response, set_header};
+use super::namespace::Namespace;
 use super::query::Query;
 use super::{Gateway, not_ready};
 use crate::json::EventJson;
@@ -110,34 +112,47 @@ impl EventStream {
     /// Returns the next event and the stream to continue with. The stream is `None` if that event is the
     /// last. The stream ends without an event when the caller's token or certificate is no longer valid.
     async fn next(mut self) -> Option<(Bytes, Option<EventStream>)> {
-        let event = async { Ok(timeout(KEEP_ALIVE, self.changes.next_event()).await) };
-        let event = match future::or(stopping(&self.gateway), event).await {
-            Ok(event) => event,
+        let gateway = Arc::clone(&self.gateway);
+        let text = match future::or(stopping(&gateway), async { Ok(self.next_text().await) }).await {
+            Ok(text) => text,
             Err(error) => return Some((waiting_event(&error).into(), None)),
         };
-        let namespace = &self.gateway.namespace;
-        let text = match event {
-            // No name maps to this key.
-            Ok(Ok(WatchEvent::Changed(reading))) if namespace.name(reading.key()).is_empty() => {
-                COMMENT.to_owned()
-            }
-            Ok(Ok(event)) => {
-                let data = to_line(&match &event {
-                    WatchEvent::Changed(reading) => EventJson::Change(namespace.reading_json(reading)),
-                    other => EventJson::of(other, false),
-                });
-                match event {
-                    WatchEvent::Changed(_) => format!("event: change\ndata: {data}\n\n"),
-                    WatchEvent::Checkpoint(cursor) => {
-                        format!("event: checkpoint\nid: {cursor}\ndata: {data}\n\n")
-                    }
-                    WatchEvent::Reset => format!("event: reset\ndata: {data}\n\n"),
-                }
-            }
-            Ok(Err(error)) => waiting_event(&error.into()),
-            Err(_) => COMMENT.to_owned(),
-        };
         self.caller.authorize(Role::Reader, Some(&self.prefix), &self.gateway, &mut None).await.ok()?;
-        Some((text.into(), Some(self)))
+        Some((text, Some(self)))
+    }
+
+    /// Waits for an event, and then for room in the budget. A watch has no deadline for either.
+    async fn next_text(&mut self) -> Bytes {
+        let (event, room) = (timeout(KEEP_ALIVE, self.changes.next_event()).await.ok(), BUDGET.room());
+        let encode =
+            || event.as_ref().map_or(COMMENT.to_owned(), |event| encode(event, &self.gateway.namespace));
+        let mut text = encode();
+        let bytes = text.len();
+        if room.try_hold(bytes).is_err() {
+            drop(text);
+            room.wait_for(bytes).await;
+            text = encode();
+        }
+        room.attach(text.into())
+    }
+}
+
+fn encode(event: &Result<WatchEvent, ReadError>, namespace: &Namespace) -> String {
+    let event = match event {
+        // No name maps to this key.
+        Ok(WatchEvent::Changed(reading)) if namespace.name(reading.key()).is_empty() => {
+            return COMMENT.to_owned();
+        }
+        Ok(event) => event,
+        Err(error) => return waiting_event(&error.clone().into()),
+    };
+    let data = to_line(&match event {
+        WatchEvent::Changed(reading) => EventJson::Change(namespace.reading_json(reading)),
+        other => EventJson::of(other, false),
+    });
+    match event {
+        WatchEvent::Changed(_) => format!("event: change\ndata: {data}\n\n"),
+        WatchEvent::Checkpoint(cursor) => format!("event: checkpoint\nid: {cursor}\ndata: {data}\n\n"),
+        WatchEvent::Reset => format!("event: reset\ndata: {data}\n\n"),
     }
 }

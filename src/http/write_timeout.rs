@@ -1,42 +1,49 @@
-//! Drops a connection whose client has stopped reading, where `TCP_USER_TIMEOUT` is not available.
+//! Drops a connection whose client has stopped reading.
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 
-use async_io::Timer;
+use futures_lite::future::Boxed;
 use futures_lite::{AsyncRead, AsyncWrite, FutureExt};
 
-/// A stream whose writes fail once they have made no progress for `limit`.
+use super::budget::{BUDGET, stalled};
+
+/// A stream whose writes fail once its client has [stalled].
 pub(super) struct WriteTimeout<S> {
     stream: S,
-    limit: Duration,
-    /// Runs while a write is blocked.
-    timer: Option<Timer>,
+    written: Arc<AtomicU64>,
+    /// Runs from a blocked write until the next flush. Its timer also retries the write, which reveals progress that
+    /// is too small for the socket to be reported as writable.
+    stall: Option<Boxed<()>>,
 }
 
 impl<S> WriteTimeout<S> {
-    pub(super) fn new(stream: S, limit: Duration) -> WriteTimeout<S> {
-        WriteTimeout { stream, limit, timer: None }
+    pub(super) fn new(stream: S) -> WriteTimeout<S> {
+        WriteTimeout { stream, written: Arc::default(), stall: None }
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let WriteTimeout { stream, limit, timer } = &mut *self;
-        let written = Pin::new(stream).poll_write(cx, bytes);
-        if written.is_ready() {
-            *timer = None;
-            return written;
+        let WriteTimeout { stream, written, stall } = &mut *self;
+        if let Poll::Ready(count) = Pin::new(stream).poll_write(cx, bytes)? {
+            written.fetch_add(count as u64, Ordering::Relaxed);
+            return Poll::Ready(Ok(count));
         }
-        timer
-            .get_or_insert_with(|| Timer::after(*limit))
-            .poll(cx)
-            .map(|_| Err(io::ErrorKind::TimedOut.into()))
+        let start = || {
+            let written = Arc::clone(written);
+            stalled(&BUDGET, move || written.load(Ordering::Relaxed)).boxed()
+        };
+        ready!(stall.get_or_insert_with(start).poll(cx));
+        *stall = None;
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stall = None;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
@@ -52,27 +59,5 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
         bytes: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_read(cx, bytes)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::net::UnixStream;
-
-    use async_io::Async;
-    use futures_lite::{AsyncReadExt, AsyncWriteExt, future};
-
-    use super::*;
-
-    #[test]
-    fn write_fails_only_if_the_peer_stops_reading() {
-        let (stream, mut peer) = Async::<UnixStream>::pair().unwrap();
-        let mut stream = WriteTimeout::new(stream, Duration::from_millis(20));
-        let (sent, mut received) = (vec![1; 4 << 20], vec![0; 4 << 20]);
-        future::block_on(async {
-            future::try_zip(stream.write_all(&sent), peer.read_exact(&mut received)).await.unwrap();
-            assert!(stream.timer.is_none());
-            assert_eq!(stream.write_all(&sent).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        });
     }
 }

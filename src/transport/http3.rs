@@ -38,6 +38,12 @@ impl Http3Connection {
         self.0.remote_address()
     }
 
+    /// The bytes sent so far. Flow control stops them if the client does not read.
+    #[must_use]
+    pub fn bytes_sent(&self) -> u64 {
+        self.0.stats().udp_tx.bytes
+    }
+
     /// Closes the connection because the node has too many.
     pub fn refuse(self) {
         self.0.close(EXCESSIVE_LOAD, b"too many connections");

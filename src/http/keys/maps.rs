@@ -1,7 +1,5 @@
 //! Maps.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Serialize;
@@ -46,7 +44,7 @@ impl KeyRequest<'_> {
         let (map, field) = self.map_and_field(request)?;
         let (ttl, put) = (self.query.parsed("ttl", parse_ttl)?, map.put(field, value));
         let put = if let Some(ttl) = ttl { put.ttl(ttl) } else { put };
-        KeyRequest { started: Instant::now(), ..self }.commit(put).await
+        KeyRequest { deadline: self.deadline.restart(), ..self }.commit(put).await
     }
 
     pub(crate) async fn remove_field(self, request: &mut Request) -> Result<Response, HttpError> {

@@ -5,20 +5,22 @@ use hyper::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde_json::json;
+use serde_json::value::{RawValue, to_raw_value};
 use starling_client::{DeletePrefixError, KeyPage};
 
 use super::{Basis, KeyRequest};
+use crate::budget::Room;
 use crate::error::HttpError;
-use crate::json::ReadingJson;
-use crate::limits::{BULK_BYTES_MAX, BULK_CONCURRENCY, LISTED_KEYS_MAX};
+use crate::limits::{BULK_CONCURRENCY, LISTED_KEYS_MAX};
 use crate::message::{Request, Response, json};
-use crate::text::Text;
+use crate::results::Results;
+use crate::text::{Text, to_line};
 
 #[derive(Serialize)]
 struct PageJson {
     keys: Vec<Text>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    entries: Option<Vec<ReadingJson>>,
+    entries: Option<Vec<Box<RawValue>>>,
     next: Option<String>,
 }
 
@@ -37,7 +39,7 @@ struct IncompleteJson {
 }
 
 impl KeyRequest<'_> {
-    pub(crate) async fn list(self) -> Result<Response, HttpError> {
+    pub(crate) async fn list(self, room: &Room) -> Result<Response, HttpError> {
         let key = |name| self.gateway.namespace.key(self.query.bytes(name).unwrap_or_default());
         // The namespace's prefix alone is no key of the namespace.
         let list =
@@ -50,34 +52,56 @@ impl KeyRequest<'_> {
         let list = if let Some(limit) = self.limit()? { list.limit(limit) } else { list };
         let mut page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
         let entries =
-            if self.query.flag("values")? { Some(self.read_values(&mut page).await?) } else { None };
+            if self.query.flag("values")? { Some(self.read_values(&mut page, room).await?) } else { None };
         let keys = page.keys.iter().map(|key| Text::of(self.gateway.namespace.name(key), false)).collect();
-        Ok(json(
-            StatusCode::OK,
-            &PageJson { keys, entries, next: page.next.map(|after| self.next_page(after)) },
-        ))
+        let page = PageJson { keys, entries, next: page.next.map(|after| self.next_page(after)) };
+        let response = json(StatusCode::OK, &page);
+        if page.entries.is_some() {
+            // The entries have their room already, and the rest of the page is not worth reading them again.
+            room.hold(response.body().length().unwrap_or(0));
+        }
+        Ok(response)
     }
 
     /// Reads the keys of a page. Drops those that have been deleted since, and ends the page early if the
     /// values are large or half of the time is used up.
-    async fn read_values(&self, page: &mut KeyPage) -> Result<Vec<ReadingJson>, HttpError> {
-        let (mut entries, mut bytes, mut last_read) = (Vec::new(), 0, None);
+    async fn read_values(&self, page: &mut KeyPage, room: &Room) -> Result<Vec<Box<RawValue>>, HttpError> {
         let (listed, r) = (std::mem::take(&mut page.keys), self.level("r")?);
+        let (first, results) = (listed.first(), &Results::new(room, 0, listed.len()));
+        let read = |key: Bytes| async move {
+            results.check()?;
+            let reading = self.read_key(&key).r(r).await?;
+            if reading.is_absent() {
+                return Ok(None);
+            }
+            let entry =
+                to_raw_value(&self.gateway.namespace.reading_json(&reading)).expect("all keys are strings");
+            // The page names the key a second time, in `keys`.
+            let name = to_line(&Text::of(self.gateway.namespace.name(&key), false));
+            results.admit(entry.get().len() + name.len(), Some(&key) == first)?;
+            Ok::<_, HttpError>(Some(entry))
+        };
+        let (mut entries, mut last_read) = (Vec::new(), None);
         for keys in listed.chunks(BULK_CONCURRENCY) {
-            if last_read.is_some() && (bytes >= BULK_BYTES_MAX || self.time_left() < self.started.elapsed()) {
+            if last_read.is_some() && self.deadline.is_half_used() {
                 page.next = last_read;
                 break;
             }
-            let gets = Vec::from_iter(keys.iter().map(|key| self.read_key(key).r(r)));
-            for reading in self.client.batch(gets).await {
-                let reading = reading?;
-                if !reading.is_absent() {
-                    bytes += reading.values().iter().map(Bytes::len).sum::<usize>();
-                    page.keys.push(reading.key().clone());
-                    entries.push(self.gateway.namespace.reading_json(&reading));
+            for (key, entry) in
+                keys.iter().zip(self.client.batch(Vec::from_iter(keys.iter().cloned().map(read))).await)
+            {
+                if entry.as_ref().is_err_and(|error| error.status == StatusCode::PAYLOAD_TOO_LARGE)
+                    && last_read.is_some()
+                {
+                    page.next = last_read;
+                    return Ok(entries);
                 }
+                if let Some(entry) = entry? {
+                    page.keys.push(key.clone());
+                    entries.push(entry);
+                }
+                last_read = Some(key.clone());
             }
-            last_read = keys.last().cloned();
         }
         Ok(entries)
     }

@@ -274,8 +274,9 @@ fn batches_report_each_result_and_large_results_are_split() {
         .is(200, r#"["-2"]"#);
 
     let keys = Vec::from_iter((10..27).map(|number| format!("large{number}")));
+    // Sixteen results fit in 8 MiB.
     for key in &keys {
-        http.send(&format!("PUT /v1/keys/{key}"), &[], "x".repeat(1 << 19)).is(200, "");
+        http.send(&format!("PUT /v1/keys/{key}"), &[], "x".repeat(500 << 10)).is(200, "");
     }
     let gets = Vec::from_iter(keys.iter().map(|key| json!({"op": "get", "key": key})));
     assert_eq!(statuses(json!(gets))[15..], [200, 413]);

@@ -14,7 +14,7 @@ from aioquic.asyncio import QuicConnectionProtocol, connect
 from aioquic.h3.connection import H3Connection
 from aioquic.h3.events import DataReceived, HeadersReceived
 from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.events import StopSendingReceived
+from aioquic.quic.events import StopSendingReceived, StreamReset
 from curl_cffi import CurlHttpVersion, requests
 from jsonschema import validate
 from openapi_spec_validator import validate as validate_document
@@ -67,10 +67,14 @@ class Client(QuicConnectionProtocol):
         self.http = H3Connection(self._quic)
         self.events = {}
         self.stops = defaultdict(asyncio.Queue)
+        self.was_reset = asyncio.Event()
 
     def quic_event_received(self, event):
         if isinstance(event, StopSendingReceived):
             self.stops[event.stream_id].put_nowait(event.error_code)
+        if isinstance(event, StreamReset):
+            self.was_reset.set()
+            return
         for received in self.http.handle_event(event):
             assert isinstance(received, HeadersReceived | DataReceived)
             self.events[received.stream_id].put_nowait(received)
@@ -144,6 +148,22 @@ async def with_aioquic():
         assert sent < 3 * len(LARGEST), sent
 
 
+async def with_unread_responses():
+    async with connection(has_certificate=True) as client, connection(has_certificate=True) as stalled:
+        # JSON makes this 6 MiB long, so 19 responses fill the budget.
+        assert (await client.request("PUT", "/v1/keys/zeros", [bytes(len(LARGEST))]))[0] == 200
+        path = "/v1/entry?key=zeros&deadline=60s"
+        # Flow control now stops the node after the first MiB.
+        stalled._quic._write_connection_limits = lambda **_: None
+        stalled._quic._write_stream_limits = lambda **_: None
+        for _ in range(21):
+            stalled.send("GET", path)
+        # Without the requests that wait, the first reset would take 30 s.
+        await asyncio.wait_for(stalled.was_reset.wait(), 25)
+        status, body = await client.request("GET", path)
+        assert status == 200 and len(body) > 6 * len(LARGEST)
+
+
 async def with_too_many_anonymous_clients():
     async with AsyncExitStack() as stack:
 
@@ -189,4 +209,5 @@ if PID:
 else:
     with_curl()
     asyncio.run(asyncio.wait_for(with_aioquic(), 120))
+    asyncio.run(asyncio.wait_for(with_unread_responses(), 120))
     asyncio.run(asyncio.wait_for(with_too_many_anonymous_clients(), 120))
