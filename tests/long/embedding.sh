@@ -15,3 +15,12 @@ for _ in first second; do
     [ "$(cargo run --quiet)" = apple ]
 done
 echo "the embedded cluster served its data after losing a node"
+
+# A program that also uses rustls with its default provider, and aborts on a panic.
+sed -i 's|features = \["node"\] }|features = ["node-aws-lc-rs"] }\nrustls = "0.23"|' Cargo.toml
+printf '\n[profile.dev]\npanic = "abort"\n' >>Cargo.toml
+mkdir src/bin
+echo 'fn main() { let _ = rustls::ClientConfig::builder(); }' >src/bin/own_tls.rs
+cargo run --quiet --bin own_tls
+[ "$(cargo run --quiet --bin embedded)" = apple ]
+echo "with aws-lc-rs, it opened the same directories, and rustls could choose its default provider"

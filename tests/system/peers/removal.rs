@@ -118,7 +118,7 @@ fn peer_that_slept_trusts_eve_only_until_it_reaches_another_peer() {
 
     // This is the documented limit. The two sides are also a partition, in which each edits its own list.
     drop((n1, n2));
-    let (mut n3, n4) = (eve.start(&[]), sleeper.start(&[]));
+    let (n3, n4) = (eve.start(&[]), sleeper.start(&[]));
     eventually("Eve has a link", || {
         eve.run("members --json").out.matches(r#""reachable":true"#).count() == 2
     });
@@ -137,7 +137,9 @@ fn peer_that_slept_trusts_eve_only_until_it_reaches_another_peer() {
 
     let (n1, _n2) = (first.start(&[]), second.start(&[]));
     eventually("the sleeper is informed", || is_refused(&eve, &sleeper) && is_refused(&accomplice, &sleeper));
-    assert_eq!([exit_code(&mut n3), exit_code(&mut n5)], [Some(3); 2]);
+    // The two still accept each other, so neither exits while the other runs.
+    drop(n3);
+    assert_eq!(exit_code(&mut n5), Some(3));
     assert!([later, indirect, earlier].iter().all(|token| !accepts(&n1, token) && !accepts(&n4, token)));
     assert_eq!(first.listed(), ["n1", "n2", "n4"]);
     assert_says(&first.run("status --wait 2m").ok().out, "2 of 2 nodes up");
