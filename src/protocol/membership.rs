@@ -556,7 +556,7 @@ impl Membership {
     #[must_use]
     pub fn is_gone(&self, id: NodeId) -> bool {
         let is_gone = matches!(self.health(id), None | Some(Health::Down | Health::Stopped));
-        is_gone && !self.heartbeats.prober.links.is_reachable(id)
+        is_gone && !self.is_reachable(id)
     }
 
     /// All members as shown to operators, sorted by id.

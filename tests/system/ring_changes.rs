@@ -153,6 +153,19 @@ fn lost_member_is_removed_and_another_one_replaced() {
 }
 
 #[test]
+fn leader_that_was_stopped_cleanly_can_be_removed() {
+    let mut cluster = Cluster::found();
+    cluster.await_replicas();
+    let members = cluster.members(&["--json"]).ok().json_lines();
+    let lowest = members.iter().min_by_key(|member| member["id"].as_str()).unwrap()["node"].as_str().unwrap();
+    let index = lowest[1..].parse::<usize>().unwrap() - 1;
+    crate::program::signal(cluster.nodes[index].child.id().into(), "-TERM");
+    cluster.nodes[index].child.wait().unwrap();
+    let remove = ["members", "remove", lowest, "--connect", &cluster.addresses[(index + 1) % 3]];
+    eventually("another member leads the removal", || cluster.place.run(&remove).code == Some(0));
+}
+
+#[test]
 fn single_node_cluster_adds_and_removes_a_second_member_by_command() {
     let mut cluster = Cluster::of(1);
     let client = cluster.client();
