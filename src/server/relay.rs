@@ -7,10 +7,11 @@ use std::time::Duration;
 use async_std::channel::{Sender, bounded};
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Code, Problem};
-use starling_core::wire::link::{LinkMessage, Question, Relay};
+use starling_core::wire::link::{Authentication, LinkMessage, Question, Relay};
 use starling_transport::link::LinkSender;
 use starling_transport::runtime::within;
 
+use super::access::Access;
 use super::driver::Driver;
 use super::open_links::send;
 
@@ -50,8 +51,16 @@ pub(crate) fn ask(driver: &Driver, Relay { to, question }: Relay) -> impl Future
 }
 
 /// Answers the question of another node's client. That node has checked the client's role.
+///
+/// A node that is neither behind NAT nor an invited peer must be reachable where it says. If it passed for healthy at
+/// a stale address, a rolling restart would go on, and the restarted nodes could not find it.
 pub(crate) fn answer(driver: &Driver, link: &LinkSender, id: u64, question: Question) {
+    let is_peer = matches!(Access::authentication(driver.access()), Authentication::List(_));
+    let may_be_hidden = is_peer || driver.peers().observed().is_behind_nat();
     match question {
+        _ if !may_be_hidden => {
+            reply(link, id, Answer::Refused(Problem::new(Code::Unavailable, Relay::NOT_ADVERTISED)));
+        }
         Question::Settings => reply(link, id, Answer::Settings(driver.settings())),
         question => driver.handle_relayed(link.clone(), id, question.into()),
     }

@@ -4,6 +4,7 @@
 use futures_lite::future::block_on;
 use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
 use starling_core::wire::count::Count;
+use starling_core::wire::link::Relay;
 
 use super::status::{Answers, ask_nodes, is_well, state};
 use crate::output::duration_text;
@@ -17,6 +18,8 @@ pub(crate) struct ReplicaState {
     pub(crate) name: Name,
     /// `None` if the node did not reply.
     pub(crate) status: Option<Status>,
+    /// Whether it replied through a peer that it should be reachable directly.
+    pub(crate) is_reached_only_by_peers: bool,
     /// Why the node could not start again, if it was asked.
     reload_error: Option<String>,
 }
@@ -44,6 +47,10 @@ impl ReplicaStates {
             id: entry.id,
             reload_error: None,
             name: entry.name.clone(),
+            is_reached_only_by_peers: answers.iter().any(|(name, answer)| {
+                *name == entry.name
+                    && answer.as_ref().is_err_and(|problem| problem.message.contains(Relay::NOT_ADVERTISED))
+            }),
             status: statuses().find(|status| status.node == entry.id).cloned(),
         });
         let mut replicas: Vec<ReplicaState> = replicas.collect();
@@ -111,6 +118,9 @@ impl ReplicaStates {
 
     fn outage(&self, replica: &ReplicaState, ignored: &[NodeId]) -> Option<String> {
         let ReplicaState { name, status, .. } = replica;
+        if replica.is_reached_only_by_peers {
+            return Some(format!("the state of {name} is unknown: {}", Relay::NOT_ADVERTISED));
+        }
         let Some(status) = status else {
             let down = self.statuses().filter_map(|status| status.down_seconds.get(&replica.id)).max();
             return Some(
@@ -222,6 +232,7 @@ pub(crate) mod tests {
         ReplicaStates(
             (1..=count)
                 .map(|id| ReplicaState {
+                    is_reached_only_by_peers: false,
                     id: NodeId(id),
                     name: name(id),
                     status: Some(status(id)),

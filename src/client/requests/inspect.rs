@@ -216,7 +216,10 @@ impl Client {
             }
         });
         first_success(attempts, || platform.sleep(pause)).await.unwrap_or_else(|mut errors| {
-            errors.sort_by_key(|(is_relayed, _)| *is_relayed);
+            // The node's own word says most, and then the failure of the direct attempt.
+            errors.sort_by_key(|(is_relayed, error)| {
+                (!error.to_string().contains(Relay::NOT_ADVERTISED), *is_relayed)
+            });
             Err(errors.remove(0).1)
         })
     }

@@ -43,6 +43,11 @@ pub struct Relay {
     pub question: Question,
 }
 
+impl Relay {
+    /// The reply of a node that expects to be reachable at the address that it advertises.
+    pub const NOT_ADVERTISED: &str = "its peers reach it, but this client cannot";
+}
+
 /// The [requests](Request) that can be relayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {

@@ -1,5 +1,6 @@
 //! What a cluster of one to three nodes says about itself, and about nodes that cannot join.
 
+use super::machine::Machine;
 use super::{assert_says, wait_for_log};
 use crate::cluster::Cluster;
 use crate::program::{Place, Ran, eventually, free_address};
@@ -43,15 +44,14 @@ fn wait_covers_nodes_that_will_be_admitted_and_warns_of_the_others() {
     cluster.members(&["leave", "127.0.0.1:1"]).failed(1, "has no node 127.0.0.1:1");
 }
 
-/// As behind NAT, the new node advertises an address at which nobody reaches it.
+/// As behind NAT, the new peer advertises an address at which nobody reaches it.
 #[test]
-fn node_that_only_dials_out_is_asked_through_its_peers() {
-    let mut cluster = Cluster::of(3);
-    cluster.addresses.push(free_address().to_string());
-    let _n4 = cluster.start(3, &["--advertise", &free_address().to_string()]);
-    wait_for_members(&cluster, 4);
-    assert_says(&run(&cluster, "status --wait 2m").ok().out, "4 of 4 nodes up");
-    assert_says(&run(&cluster, "members ok-to-stop n1 --wait 2m").ok().out, "can be stopped");
+fn peer_that_only_dials_out_is_asked_through_the_others() {
+    let ([first, ..], _nodes) = &Machine::three();
+    let fourth = Machine::new();
+    let _n4 = fourth.join_with(first, "n4", &["--advertise", &free_address().to_string()]);
+    assert_says(&first.run("status --wait 2m").ok().out, "4 of 4 nodes up");
+    assert_says(&first.run("members ok-to-stop n1 --wait 2m").ok().out, "can be stopped");
 }
 
 #[test]

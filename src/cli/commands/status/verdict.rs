@@ -58,7 +58,8 @@ impl Verdict {
             settings.nodes_with_reload_errors().map(|node| format!("{node} rejected a changed file")),
         );
 
-        let up = replicas.0.iter().filter(|replica| replica.status.is_some());
+        let up =
+            replicas.0.iter().filter(|replica| replica.status.is_some() || replica.is_reached_only_by_peers);
         let up = format!("{} of {} nodes up", up.count(), replicas.0.len());
         let summary = match &problems[..] {
             [] => up,
