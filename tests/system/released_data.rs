@@ -192,6 +192,9 @@ impl Sample {
         cli.args(["--no-raw", "-u", &gateway.url]);
         let commands = REDIS_READS[..if self.format < 11 { 1 } else { 2 }].concat();
         let replies = Place::run_command(cli, &commands).ok().out;
+        // After a slow command, redis-cli adds a line such as `(0.74s)`.
+        let is_timing = |line: &str| line.starts_with('(') && line.ends_with("s)\n");
+        let replies = String::from_iter(replies.split_inclusive('\n').filter(|line| !is_timing(line)));
         assert_eq!(replies, fs::read_to_string(self.path("expected-redis.txt")).unwrap());
     }
 
