@@ -190,7 +190,10 @@ fn topology_of_another_cluster_is_ignored() {
 
 #[test]
 fn node_with_another_name_at_a_known_address_is_refused() {
-    let cluster = Cluster::start(1, |node, _| Reaction::Answer(status(node)));
+    let cluster = Cluster::start(1, |node, frame| match frame.request {
+        Request::Relay(_) => Reaction::Answer(Answer::Refused(Problem::new(Code::Unavailable, "no link"))),
+        _ => Reaction::Answer(status(node)),
+    });
     let address = cluster.address(0);
     cluster.change_members(|members| members.push(member(1, address)));
     let mut options = cluster.options();

@@ -11,7 +11,7 @@ use crate::cluster::access::{Access, kind_name};
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns, escape};
 
-/// List and revoke the peers, clients and tokens of a cluster of peers
+/// List and revoke a cluster's peers, clients and tokens
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Every peer stores the cluster's access list. `starling invite` and `starling token create` add to it. Commands \

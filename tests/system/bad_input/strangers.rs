@@ -16,6 +16,7 @@ use starling::protocol::ring::view::SlotDigest;
 use starling::protocol::rng::Rng;
 use starling::protocol::wire::boot::BootRecord;
 use starling::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
+use starling::protocol::wire::link::{Authentication, LinkMessage};
 use starling::protocol::wire::peer::{Hello, PeerMessage};
 use starling::protocol::wire::run_history::RunHistory;
 use starling::transport::authority::Issued;
@@ -272,6 +273,8 @@ fn unknown_peer_message_is_skipped_without_closing_the_link() {
             BootRecord { directory: Incarnation(1), incarnation: Incarnation(1), nonce: 1, position: Lsn(0) };
         let history = PeerMessage::RunHistory(RunHistory { earlier: Vec::new(), now, remembers: None });
         link.sender.push(|out| out.extend_from_slice(&encode(history))).unwrap();
+        let method = PeerMessage::Link(LinkMessage::Authenticates(Authentication::OwnCa));
+        link.sender.push(|out| out.extend_from_slice(&encode(method))).unwrap();
         // The node rejects this request because its digest matches no slot.
         let (request, digest, key) = (RequestId(5), SlotDigest(0), Bytes::from_static(b"key"));
         let fetch = encode(PeerMessage::Fetch {

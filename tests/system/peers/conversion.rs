@@ -49,7 +49,15 @@ fn cluster_is_converted_with_a_member_down_which_is_then_invited_again() {
     // A clean stop closes the links at once.
     crate::program::signal(n3.child.id().into(), "-TERM");
     wait_for_log(&n3, "stopped");
-    let enabled = on(first, "access enable").ok().out;
+    let mut enable = on(first, "access enable");
+    eventually("n3 is known to be down", || {
+        let must_wait = enable.err.contains("not known to be down");
+        if must_wait {
+            enable = on(first, "access enable");
+        }
+        !must_wait
+    });
+    let enabled = enable.ok().out;
     assert_says(&enabled, "clients need new credentials");
     assert_says(&enabled, "starling invite --name n3");
     assert_eq!(first.run("access enable").ok().out, enabled);
