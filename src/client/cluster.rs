@@ -15,6 +15,7 @@ pub(crate) mod replies;
 pub(crate) mod response_sizes;
 pub(crate) mod routing;
 pub(crate) mod throttle;
+pub(crate) mod vectors;
 pub(crate) mod view;
 
 use std::cell::OnceCell;
@@ -41,6 +42,7 @@ use self::node_time::{Estimator, NodeTime};
 use self::response_sizes::ResponseSizes;
 use self::routing::{Candidate, Candidates, Reachability, Refusals};
 use self::throttle::Throttle;
+use self::vectors::OpenVectors;
 use self::view::ClusterView;
 use super::lock::lock;
 use super::options::Settings;
@@ -82,7 +84,11 @@ pub(super) struct Cluster {
     rng: Mutex<Rng>,
     /// The number of successful reads, counted only until the client starts to hedge.
     pub(super) first_reads: AtomicU32,
+    /// Falls if direct reads are declined, as they are for maps.
     pub(super) direct_read_credit: DirectReadCredit,
+    /// Falls if the direct reads of [`Get::atomic`](crate::Get::atomic) fail, as they do for keys that are being written.
+    pub(super) atomic_read_credit: DirectReadCredit,
+    pub(super) vectors: OpenVectors,
     /// Whether a topology refresh has been requested. Stays set if the refresh task is busy, so that the
     /// request is not lost.
     refresh_requested: AtomicBool,
@@ -162,6 +168,8 @@ impl Cluster {
             rng: Mutex::new(rng),
             first_reads: AtomicU32::new(0),
             direct_read_credit: DirectReadCredit::default(),
+            atomic_read_credit: DirectReadCredit::default(),
+            vectors: OpenVectors::default(),
             refresh_requested: AtomicBool::new(false),
             refresh_event: Event::new(),
         }

@@ -14,7 +14,7 @@
 //! | purpose | types |
 //! | --- | --- |
 //! | connecting | [`Client`], [`ConnectOptions`], [`Deadlines`], [`Credentials`]; [`Authority`] for development |
-//! | reading | [`Get`], [`Reading`], [`Level`]; [`List`], [`KeyPage`] |
+//! | reading | [`Get`], [`GetMany`], [`Reading`], [`Level`]; [`List`], [`KeyPage`] |
 //! | watching | [`Watch`], [`Changes`], [`WatchEvent`], [`Cursor`] |
 //! | writing | [`Set`], [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
 //! | maps and sets that merge | [`Map`], [`FieldValue`] |
@@ -69,6 +69,7 @@ pub use requests::atomic_key::AtomicKey;
 pub use requests::conditional_put::ConditionalPut;
 pub use requests::delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
 pub use requests::get::Get;
+pub use requests::get_many::GetMany;
 #[doc(hidden)]
 pub use requests::held_lease;
 pub use requests::lease::{Acquired, Lease};

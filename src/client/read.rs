@@ -4,18 +4,19 @@ pub(crate) mod direct;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem, Read, ReadAnswer, Request};
+use starling_core::wire::direct_read::Skipped;
 
-use self::direct::{DirectRequests, DirectResult};
+use self::direct::DirectGet;
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
 use crate::cluster::routing::Preference;
+use crate::cluster::vectors::Verdict;
 use crate::error::ReadError;
 use crate::operation::outcome::AttemptOutcome;
 use crate::operation::{self, Interpretation, Operation, Policy, Target};
@@ -33,10 +34,11 @@ pub(crate) fn read(
     Reader { cluster, key, options }.run()
 }
 
-struct Reader<'a> {
-    cluster: &'a Arc<Cluster>,
-    key: Bytes,
-    options: ReadOptions,
+/// The read of one key.
+pub(crate) struct Reader<'a> {
+    pub(crate) cluster: &'a Arc<Cluster>,
+    pub(crate) key: Bytes,
+    pub(crate) options: ReadOptions,
 }
 
 impl Reader<'_> {
@@ -44,59 +46,68 @@ impl Reader<'_> {
         let (started, options) = (self.cluster.now(), self.options.common);
         let admitted = operation::admit(self.cluster, &self.cluster.read_throttle, 1, options.deadline).await;
         let permit = admitted.map_err(ReadError::from)?;
-        let (answer, node) = match self.start_directly(started) {
-            Some(direct) => self.finish_directly(started, direct).await?,
-            None => self.ask_coordinator(started, options, &[]).await?,
-        };
+        let direct = self.start_directly(started);
+        if let Some(direct) = &direct {
+            future::yield_now().await;
+            direct.send(self.cluster);
+        }
+        let reading = self.finish(started, direct).await?;
         permit.succeed();
-        Ok(Reading::new(self.key, answer, node))
+        Ok(reading)
     }
 
     /// Starts a direct read if this request qualifies. The request must allow a second attempt, for falling
     /// back to a coordinator, and the client must have a latency estimate, to decide when to fall back.
-    fn start_directly(&self, started: Moment) -> Option<DirectAttempt> {
+    pub(crate) fn start_directly(&self, started: Moment) -> Option<DirectGet> {
         let Reader { cluster, key, options } = self;
-        let is_futile = options.atomic == Some(true) && !cluster.direct_read_credit.allows_read();
+        let is_futile = !cluster.direct_read_credit.allows_read()
+            || options.atomic == Some(true) && !cluster.atomic_read_credit.allows_read();
         if is_futile || options.coordinated || options.common.attempts <= 1 || !may_hedge(cluster) {
             return None;
         }
-        let (now, deadline) = (cluster.now(), started + options.common.deadline);
-        let (replicas, late_after) = direct::choose_replicas(cluster, key, options.r, now)?;
-        // Leave at least half of the time for the coordinator.
-        let hedge_at = now + hedge_within_limits(late_after, cluster).min(deadline.since(now) / 2);
-        Some(DirectAttempt {
-            requests: DirectRequests::send(
-                cluster,
-                key,
-                options.atomic != Some(false),
-                replicas,
-                now,
-                deadline,
-            ),
-            hedge_at,
-        })
+        let (atomic, deadline) = (options.atomic != Some(false), started + options.common.deadline);
+        DirectGet::join(cluster, key, options.r, atomic, deadline)
+    }
+
+    /// Completes the read. `direct` is its direct read, which must have been sent.
+    pub(crate) async fn finish(
+        &self,
+        started: Moment,
+        direct: Option<DirectGet>,
+    ) -> Result<Reading, ReadError> {
+        let (answer, node) = match direct {
+            Some(direct) => self.finish_directly(started, direct).await?,
+            None => self.ask_coordinator(started, self.options.common, &[]).await?,
+        };
+        Ok(Reading::new(self.key.clone(), answer, node))
+    }
+
+    /// Updates the credits that decide whether further direct reads are worth trying.
+    fn record(&self, verdict: &Verdict) {
+        self.cluster.direct_read_credit.record(!matches!(verdict, Verdict::Skipped(Skipped::Declined)));
+        if self.options.atomic == Some(true) {
+            self.cluster.atomic_read_credit.record(matches!(verdict, Verdict::Agreed(_)));
+        }
     }
 
     /// Waits for a direct read. If it fails, falls back to a coordinator. If it is slow, also asks a
     /// coordinator and takes the first result.
-    async fn finish_directly(&self, started: Moment, direct: DirectAttempt) -> ReadResult {
-        let DirectAttempt { requests, hedge_at } = &direct;
-        let succeed = |answer| Ok((answer, requests.first_replica()));
+    async fn finish_directly(&self, started: Moment, mut direct: DirectGet) -> ReadResult {
+        let (Reader { cluster, key, .. }, sender) = (self, direct.first_replica());
         let options = CommonOptions { attempts: self.options.common.attempts - 1, ..self.options.common };
-        let result = requests.result(self.cluster, *hedge_at).await;
-        if self.options.atomic == Some(true) && !matches!(result, DirectResult::Pending) {
-            self.cluster.direct_read_credit.record(matches!(result, DirectResult::Agreed(_)));
+        let deadline = started + options.deadline;
+        // One of many keys may have waited for its turn since it joined the vector.
+        direct.deadline = deadline;
+        let verdict = direct.final_verdict(cluster, key, |direct| direct.hedge_at(cluster)).await;
+        match verdict.inspect(|verdict| self.record(verdict)) {
+            Some(Verdict::Agreed(answer)) => return Ok((answer, sender)),
+            Some(_) => return self.ask_coordinator(started, options, &[]).await,
+            None => {}
         }
-        match result {
-            DirectResult::Agreed(answer) => return succeed(answer),
-            DirectResult::Failed => return self.ask_coordinator(started, options, &[]).await,
-            DirectResult::Pending => {}
-        }
-        let (slow_replicas, deadline) = (requests.slow_replicas(), started + options.deadline);
-        let mut has_ended = false;
+        let (slow_replicas, mut has_ended) = (direct.slow_replicas(), false);
         let late = async {
-            if let DirectResult::Agreed(answer) = requests.result(self.cluster, deadline).await {
-                return succeed(answer);
+            if let Some(Verdict::Agreed(answer)) = direct.final_verdict(cluster, key, |_| deadline).await {
+                return Ok((answer, sender));
             }
             has_ended = true;
             future::pending().await
@@ -107,9 +118,9 @@ impl Reader<'_> {
         if matches!(first, Err(ReadError::Unavailable(_)))
             && !has_ended
             && options.wait_for_owners >= options.deadline
-            && let DirectResult::Agreed(answer) = requests.result(self.cluster, deadline).await
+            && let Some(Verdict::Agreed(answer)) = direct.final_verdict(cluster, key, |_| deadline).await
         {
-            return succeed(answer);
+            return Ok((answer, sender));
         }
         first
     }
@@ -150,22 +161,10 @@ impl Reader<'_> {
 /// The response, and the node that sent the values.
 type ReadResult = Result<(ReadAnswer, NodeId), ReadError>;
 
-/// A direct read in flight.
-struct DirectAttempt {
-    requests: DirectRequests,
-    /// When to send a hedged request to a coordinator.
-    hedge_at: Moment,
-}
-
 fn may_hedge(cluster: &Cluster) -> bool {
     cluster.options.hedge
         && cluster.options.via.is_none()
         && cluster.first_reads.load(Ordering::Relaxed) >= READS_BEFORE_HEDGING
-}
-
-fn hedge_within_limits(after: Duration, cluster: &Cluster) -> Duration {
-    let deadlines = &cluster.options.deadlines;
-    after.max(deadlines.hedge_min).min(deadlines.patience)
 }
 
 impl Operation for Read {

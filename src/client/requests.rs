@@ -6,6 +6,7 @@ pub(crate) mod batch;
 pub(crate) mod conditional_put;
 pub(crate) mod delete_prefix;
 pub(crate) mod get;
+pub(crate) mod get_many;
 pub mod held_lease;
 mod idempotent_update;
 pub(crate) mod insert;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
-use starling_core::id::{Actor, GcEpoch, Lsn, NodeId, RequestId, SessionId};
+use starling_core::id::{Actor, GcEpoch, Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::SlotDigest;
@@ -143,22 +143,18 @@ pub struct EqualReply {
     pub time: Option<WallTime>,
 }
 
-/// A [direct read](crate::replication::reads::direct_read) in progress.
+/// A key of a [direct read](crate::replication::reads::direct_read) in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingDirectRead {
-    /// The client's connection.
-    pub session: SessionId,
-    /// The client's request id.
-    pub id: u64,
+    /// Identifies the [vector](crate::replication::state::ReadState::vectors).
+    pub vector: u64,
+    /// The key's index in its vector.
+    pub place: usize,
     pub key: Bytes,
     /// The key's slot.
     pub slot: Slot,
     /// The hash of the slot's configuration when the request arrived.
     pub digest: SlotDigest,
-    /// Whether the client has asked for the values.
-    pub wants_values: bool,
-    /// Whether no later read may return an older state.
-    pub atomic: bool,
 }
 
 /// Work to resume once the log is synced up to a given position.
@@ -264,10 +260,15 @@ impl DiskTracker {
         self.requests.remove(at).map(|(_, purpose)| purpose)
     }
 
+    #[must_use]
+    pub fn is_durable(&self, lsn: Lsn) -> bool {
+        lsn <= self.durable
+    }
+
     /// Returns the waiter immediately if the log is already synced up to `lsn`. Otherwise keeps it until
     /// [`synced`](DiskTracker::synced) releases it.
     pub fn wait(&mut self, lsn: Lsn, waiter: SyncWaiter) -> Option<SyncWaiter> {
-        if lsn <= self.durable {
+        if self.is_durable(lsn) {
             return Some(waiter);
         }
         self.waiters.push((lsn, waiter));

@@ -153,7 +153,7 @@ enum RunState {
 struct Counts {
     /// Client reads, including listings and `explain` requests.
     reads: u64,
-    /// Direct read requests, whether for values or for a hash.
+    /// Keys in direct reads, whether for values or for a hash.
     direct_reads: u64,
     /// Client writes. Each key of a bulk insert counts as one.
     writes: u64,

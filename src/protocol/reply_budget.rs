@@ -2,6 +2,8 @@
 //!
 //! A read that does not fit waits here, before the node has seen it, so it takes neither memory nor CPU time. The
 //! client that uses the least of the budget goes next. Small replies are not counted, and never wait.
+//!
+//! A direct read of several keys never waits either. Its large keys that do not fit are left for later.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Replace, Request};
+use starling_core::wire::client::{DirectRead, Replace, Request};
+use starling_core::wire::direct_read::Skipped;
+use starling_core::wire::frame::LARGE_BYTES;
 
 use crate::input::Input;
 
@@ -73,8 +77,11 @@ impl Share {
 
     /// Whether the oldest waiting read may start.
     fn is_ready(&self, total_bytes: usize) -> bool {
-        let Some(next) = self.waiting.front() else { return false };
-        let is_guaranteed = self.bytes + next.bytes <= CLIENT_BYTES_MIN;
+        self.waiting.front().is_some_and(|next| self.may_start(next.bytes, total_bytes))
+    }
+
+    fn may_start(&self, bytes: usize, total_bytes: usize) -> bool {
+        let is_guaranteed = self.bytes + bytes <= CLIENT_BYTES_MIN;
         planted!(DeadClientsHoldTheBudget => let is_guaranteed = false);
         let fits_link = self.bytes <= self.window;
         planted!(DeadClientsHoldTheBudget | LateRepliesSent => let fits_link = true);
@@ -94,15 +101,21 @@ impl ReplyBudget {
     /// Returns the input, unless it is a large read that has yet to come out of [`next`](ReplyBudget::next).
     pub fn admit(
         &mut self,
-        input: Input,
-        record_bytes: impl FnOnce(&Bytes) -> usize,
+        mut input: Input,
+        record_bytes: impl Fn(&Bytes) -> usize,
         now: Moment,
     ) -> Option<Input> {
-        let Input::Client { session, id, deadline_ms, ref request } = input else { return Some(input) };
+        let Input::Client { session, id, deadline_ms, ref mut request } = input else { return Some(input) };
         let timeout = Duration::from_millis(deadline_ms.into());
         let (bytes, timeout) = match request {
             Request::Read(read) if !read.context_only => (record_bytes(&read.key), timeout),
-            Request::DirectRead(read) if read.wants_values => (record_bytes(&read.key), DIRECT_WAIT_MAX),
+            Request::DirectRead(read) if read.wants_values => match read.lone_key() {
+                Some(key) => (record_bytes(key), DIRECT_WAIT_MAX),
+                None => {
+                    self.reserve_for_vector(session, id, read, record_bytes);
+                    return Some(input);
+                }
+            },
             Request::Write(write) if write.mutation.as_replace().is_some_and(Replace::is_fetch) => {
                 (record_bytes(&write.key), timeout)
             }
@@ -124,6 +137,28 @@ impl ReplyBudget {
             self.shed.push(input);
         }
         None
+    }
+
+    fn reserve_for_vector(
+        &mut self,
+        session: SessionId,
+        id: u64,
+        read: &mut DirectRead,
+        record_bytes: impl Fn(&Bytes) -> usize,
+    ) {
+        read.skip(Skipped::Later, |key| {
+            let bytes = record_bytes(key);
+            if bytes <= SMALL_REPLY_BYTES_MAX {
+                return false;
+            }
+            let share = self.clients.entry(session).or_default();
+            let fits = bytes <= LARGE_BYTES && share.waiting.is_empty() && share.may_start(bytes, self.bytes);
+            if fits {
+                *share.reserved.entry(id).or_default() += bytes;
+                (share.bytes, self.bytes) = (share.bytes + bytes, self.bytes + bytes);
+            }
+            !fits
+        });
     }
 
     /// Reserves room for the next read that fits, and returns it.
@@ -242,6 +277,23 @@ mod tests {
         (0..40).for_each(|session| _ = flood(&mut budget, session));
         (0..9).for_each(|id| _ = budget.admit(read(40, id), |_| CLIENT_BYTES_MIN / 8, START));
         assert_eq!(std::iter::from_fn(|| budget.next(START)).count(), 8);
+    }
+
+    #[test]
+    fn vector_reserves_room_for_its_large_keys_and_never_waits() {
+        let skipped = |budget: &mut ReplyBudget| {
+            let read = DirectRead::new(["100", "20000", "40000"].map(Bytes::from), true, true);
+            let request = Request::DirectRead(read);
+            let input = Input::Client { session: SessionId(1), id: 500, deadline_ms: 500, request };
+            let admitted = budget.admit(input, |key| str::from_utf8(key).unwrap().parse().unwrap(), START);
+            let Some(Input::Client { request: Request::DirectRead(read), .. }) = admitted else { panic!() };
+            Vec::from_iter(read.keys.iter().map(|asked| asked.skipped))
+        };
+        let mut budget = ReplyBudget::default();
+        assert_eq!(skipped(&mut budget), [None, None, Some(Skipped::Later)]);
+        assert_eq!((budget.bytes, budget.on_reply(SessionId(1), 500), budget.bytes), (20_000, true, 0));
+        flood(&mut budget, 1);
+        assert_eq!(skipped(&mut budget), [None, Some(Skipped::Later), Some(Skipped::Later)]);
     }
 
     #[test]

@@ -226,12 +226,15 @@ impl Clients {
                 let mutation = Mutation::Increment { by: *number };
                 TargetOperation::Write { key, mutation, w: *w, sloppy: *sloppy }
             }
-            ClientOperation::Get { r, atomic, from, .. } => {
+            ClientOperation::Get { r, atomic, from, beside, .. } => {
                 let action = Action::Read { r: *r, atomic: atomic.unwrap_or(self.history.is_majority(*r)) };
                 index = Some(self.begin(client, &key, action, now));
                 match from.is_empty() {
                     true => TargetOperation::Read { key, r: *r, atomic: *atomic },
-                    false => TargetOperation::DirectRead { key, atomic: *atomic, from: from.clone() },
+                    false => {
+                        let beside = beside.as_ref().map(|key_name| self.key(key_name));
+                        TargetOperation::DirectRead { key, atomic: *atomic, from: from.clone(), beside }
+                    }
                 }
             }
             ClientOperation::Explain { .. } => TargetOperation::Explain { key },

@@ -43,9 +43,10 @@ impl Requests {
                 let get = client.get(&key).coordinated().r(r).deadline(deadline);
                 get.atomic_if_set(atomic).await.map_or_else(unread, |reading| Answer::Read(reading.into()))
             }
-            TargetOperation::DirectRead { key, atomic, from } => {
+            TargetOperation::DirectRead { key, atomic, from, beside } => {
                 let why = "these nodes are not a majority of replicas with the same record";
-                let agreed = client.get_from(&key, atomic != Some(false), &from, deadline).await;
+                let agreed =
+                    client.get_from(&key, beside.as_slice(), atomic != Some(false), &from, deadline).await;
                 agreed.map_or_else(|| Answer::Refused(Problem::new(Code::Unavailable, why)), Answer::Read)
             }
             TargetOperation::Explain { key } => {

@@ -196,6 +196,8 @@ pub enum ClientOperation {
         atomic: Option<bool>,
         /// The nodes for a direct read; empty to go through a coordinator.
         from: Vec<String>,
+        /// Another key in the same direct read.
+        beside: Option<String>,
     },
     /// Fetches each replica's record.
     Explain {
@@ -326,7 +328,13 @@ impl Scenario {
     /// The names of all keys that the steps use.
     #[must_use]
     pub fn used_keys(&self) -> BTreeSet<&str> {
-        self.steps.iter().filter_map(|step| step.action.key()).collect()
+        let beside = self.steps.iter().filter_map(|step| match &step.action {
+            StepAction::Request(ClientRequest { operation: ClientOperation::Get { beside, .. }, .. }) => {
+                beside.as_deref()
+            }
+            _ => None,
+        });
+        self.steps.iter().filter_map(|step| step.action.key()).chain(beside).collect()
     }
 }
 

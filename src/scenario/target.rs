@@ -67,6 +67,8 @@ pub enum TargetOperation {
         atomic: Option<bool>,
         /// The nodes to ask. The first returns the values, the others only a hash.
         from: Vec<String>,
+        /// Another key in the same messages, whose result is dropped.
+        beside: Option<Bytes>,
     },
     /// Fetches each replica's record through a coordinator.
     Explain { key: Bytes },

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::activity::{Activity, SlowRequest};
-use starling_core::wire::client::{Answer, Code, Outcome, Request};
+use starling_core::wire::client::{Answer, Code, Outcome, Request, value_bytes};
+use starling_core::wire::direct_read::DirectKey;
 use starling_transport::meter::Meter;
 
 use self::keys::{HotKeys, LargeKeys};
@@ -42,6 +43,8 @@ struct InFlight {
     operation: Operation,
     began: Moment,
     key: Option<Bytes>,
+    /// The keys of a direct read, each of which counts as a request.
+    vector: Vec<DirectKey>,
     bytes: usize,
     waited_for: Option<String>,
     /// The age at which to find out again. It doubles, so the result describes the second half of the wait.
@@ -60,40 +63,58 @@ impl RequestTracker {
         let Some(operation) = Operation::of(request) else { return };
         let (key, bytes) = match request {
             Request::Read(read) => (Some(read.key.clone()), 0),
-            Request::DirectRead(read) => (Some(read.key.clone()), 0),
             Request::Write(write) => (Some(write.key.clone()), write.mutation.value_bytes()),
             Request::Insert(insert) => {
                 (None, insert.entries.iter().map(|(key, value)| key.len() + value.len()).sum())
             }
             _ => (None, 0),
         };
-        self.in_flight.insert(
-            id,
-            InFlight { operation, began: now, key, bytes, waited_for: None, explain_after: OVERDUE },
-        );
+        let vector = if let Request::DirectRead(read) = request { read.keys.clone() } else { Vec::new() };
+        let (began, waited_for, explain_after) = (now, None, OVERDUE);
+        self.in_flight
+            .insert(id, InFlight { operation, began, key, vector, bytes, waited_for, explain_after });
     }
 
     pub(super) fn end(&mut self, id: ClientRequestId, answer: &Answer, client: Option<&Meter>, now: Moment) {
-        let Some(InFlight { operation, began, key, bytes, waited_for, .. }) = self.in_flight.remove(&id)
-        else {
-            return;
-        };
-        if matches!(answer, Answer::Direct(None)) {
-            // The read will be counted on the coordinator that the client falls back to.
-            return;
-        }
+        let Some(request) = self.in_flight.remove(&id) else { return };
         // A failed precondition is a normal result, not an error.
         let is_decided = matches!(answer, Answer::Written(written) if written.outcome == Outcome::Committed || written.found.is_some());
         let error = answer.problem().filter(|_| !is_decided).map(|problem| problem.code);
-        let (took, bytes_out) = (now.since(began), answer.value_bytes());
+        if let Answer::Direct(reply) = answer {
+            // A key that was skipped is counted when the client asks for it again.
+            for (asked, state) in request.vector.iter().zip(reply.iter().flat_map(|reply| &reply.keys)) {
+                let Ok(held) = state else { continue };
+                let bytes_out = held.shown.as_ref().map_or(0, |shown| value_bytes(&shown.values));
+                self.count(&request, Some(&asked.key), Ok(bytes_out), client, now);
+            }
+            return;
+        }
+        let result = error.map_or(Ok(answer.value_bytes()), Err);
+        if request.vector.is_empty() {
+            self.count(&request, request.key.as_ref(), result, client, now);
+        }
+        request.vector.iter().for_each(|asked| self.count(&request, Some(&asked.key), result, client, now));
+    }
+
+    /// Counts a request that has ended. `result` is the size of the values in its response, or its error.
+    fn count(
+        &mut self,
+        request: &InFlight,
+        key: Option<&Bytes>,
+        result: Result<usize, Code>,
+        client: Option<&Meter>,
+        now: Moment,
+    ) {
+        let InFlight { operation, began, bytes, ref waited_for, .. } = *request;
+        let (took, bytes_out, error) = (now.since(began), result.unwrap_or(0), result.err());
         self.metrics.count(operation, took, error);
         if let Some(code) = error {
             *self.errors.entry(code).or_default() += 1;
         }
         if let Some(client) = client {
-            client.count(key.as_ref().map_or(0, Bytes::len) + bytes, error.is_some());
+            client.count(key.map_or(0, Bytes::len) + bytes, error.is_some());
         }
-        if let Some(key) = &key {
+        if let Some(key) = key {
             self.hot_keys.add(key, now);
             if error.is_none() {
                 self.large_keys.add(key, bytes.max(bytes_out) as u64, now);
@@ -112,9 +133,9 @@ impl RequestTracker {
                 took_micros,
                 operation: operation.label().to_owned(),
                 client: client.map_or("(disconnected)", |client| &client.name).to_owned(),
-                key: key.as_deref().map(keys::truncated),
+                key: key.map(|key| keys::truncated(key)),
                 // Nothing checks the requests while the node's thread is blocked or gets no CPU time.
-                waited_for: waited_for.unwrap_or_else(|| "the node's thread".to_owned()),
+                waited_for: waited_for.clone().unwrap_or_else(|| "the node's thread".to_owned()),
             };
             self.slow_log.add(slow, now);
         }
@@ -133,7 +154,8 @@ impl RequestTracker {
     pub(super) fn explain(&mut self, mut waits: BTreeMap<ClientRequestId, String>, now: Moment) {
         for (id, request) in self.in_flight.iter_mut().filter(|(_, request)| request.needs_explanation(now)) {
             request.explain_after = 2 * now.since(request.began);
-            let otherwise = if request.key.is_some() { "the local disk" } else { "replicas" };
+            let is_local = request.key.is_some() || !request.vector.is_empty();
+            let otherwise = if is_local { "the local disk" } else { "replicas" };
             request.waited_for = Some(waits.remove(id).unwrap_or_else(|| otherwise.to_owned()));
         }
     }

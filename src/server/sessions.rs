@@ -10,6 +10,7 @@ use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFaultSource, ClientFrame, Code,
     Direction, Problem, Request,
 };
+use starling_core::wire::direct_read::Skipped;
 use starling_protocol::input::Input;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::faults::Faults;
@@ -88,7 +89,8 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
         let has_expired = expiry.has_passed(&sender, driver.peers().endpoint());
         let fault_port = driver.client_faults().port_for(&identity);
         for frame in frames.drain(..) {
-            let Ok(ClientFrame { id, deadline_ms, request }) = codec::sharing(&frame, codec::decode_message)
+            let Ok(ClientFrame { id, deadline_ms, mut request }) =
+                codec::sharing(&frame, codec::decode_message)
             else {
                 let Ok(refusal) = ClientFrame::refuse_unknown(&frame) else {
                     sender.close(CloseCode::VIOLATION, "malformed request frame");
@@ -97,6 +99,10 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 answer(&sender, refusal.id, refusal.answer);
                 continue;
             };
+            if let Request::DirectRead(read) = &mut request {
+                // The other keys may be of other callers. The client asks a coordinator next, which gives the reason.
+                read.skip(Skipped::Declined, |key| !scope.contains(key));
+            }
             let reply = match (required_role(&request), request) {
                 // Refuse rather than disconnect, so that the client learns the reason and knows that its
                 // writes were not applied.
@@ -180,7 +186,9 @@ fn required_role(request: &Request) -> Role {
 fn is_in_scope(request: &Request, scope: &Scope) -> bool {
     match request {
         Request::Read(read) => scope.contains(&read.key),
-        Request::DirectRead(read) => scope.contains(&read.key),
+        Request::DirectRead(read) => {
+            read.keys.iter().all(|asked| asked.skipped.is_some() || scope.contains(&asked.key))
+        }
         Request::ReadLocal(read) => scope.contains(&read.key),
         Request::Explain { key } => scope.contains(key),
         Request::Write(write) => scope.contains(&write.key),

@@ -4,6 +4,8 @@
 //! heartbeats. Instead the request waits here, before the node has seen it. To the protocol that is the same as
 //! a delay in the network.
 //!
+//! A direct read of several keys does not wait: its uncached keys are left for later.
+//!
 //! The node still blocks on a read if a replica's hash differs from the coordinator's, on the first miss after a long run
 //! of hits, and when a request reaches a slot that has not been verified since the start.
 
@@ -14,7 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::time::Moment;
-use starling_core::wire::client::Request;
+use starling_core::wire::client::{DirectRead, Request};
+use starling_core::wire::direct_read::{self, Skipped};
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
 use starling_store::{Disk, Wanted};
@@ -54,8 +57,15 @@ struct Waiting {
 
 impl WaitingInputs {
     /// Returns the input unless it has to wait for a load.
-    pub(super) fn admit(&mut self, input: Input, disk: &mut Disk, now: Moment) -> Option<Input> {
+    pub(super) fn admit(&mut self, mut input: Input, disk: &mut Disk, now: Moment) -> Option<Input> {
         if self.is_closed {
+            return Some(input);
+        }
+        if let Input::Client { request: Request::DirectRead(read), .. } = &mut input
+            && (2..=direct_read::KEYS_MAX).contains(&read.keys.len())
+        {
+            let wanted = wanted_by(read);
+            read.skip(Skipped::Later, |key| disk.needs_load(key, wanted));
             return Some(input);
         }
         let Some((key, wanted)) = needed_record(&input) else {
@@ -134,8 +144,7 @@ fn needed_record(input: &Input) -> Option<(&Bytes, Wanted)> {
         | Input::Peer { message: PeerMessage::Forward { ask: request, .. }, .. } => match request {
             Request::Write(write) => Some((&write.key, Wanted::Record)),
             Request::Read(read) => Some((&read.key, Wanted::Record)),
-            Request::DirectRead(read) if read.wants_values => Some((&read.key, Wanted::Record)),
-            Request::DirectRead(read) => Some((&read.key, Wanted::Hash)),
+            Request::DirectRead(read) => Some((read.lone_key()?, wanted_by(read))),
             _ => None,
         },
         Input::Peer { message, .. } => match message {
@@ -147,6 +156,10 @@ fn needed_record(input: &Input) -> Option<(&Bytes, Wanted)> {
         },
         _ => None,
     }
+}
+
+fn wanted_by(read: &DirectRead) -> Wanted {
+    if read.wants_values { Wanted::Record } else { Wanted::Hash }
 }
 
 fn value_bytes(input: &Input) -> usize {
@@ -164,7 +177,9 @@ fn value_bytes(input: &Input) -> usize {
 #[cfg(test)]
 mod tests {
     use starling_core::id::SessionId;
-    use starling_core::wire::client::DirectRead;
+    use starling_core::ring::slot::Slot;
+    use starling_protocol::storage::op::{DiskRequest, Ticket};
+    use starling_protocol::storage::store::contract::put;
     use starling_store::DiskOptions;
 
     use super::*;
@@ -173,7 +188,7 @@ mod tests {
     const START: Moment = Moment(0);
 
     fn read(id: u64, deadline_ms: u32) -> Input {
-        let request = Request::DirectRead(DirectRead { key: LOAD.0, wants_values: true, atomic: false });
+        let request = Request::DirectRead(DirectRead::new([LOAD.0], true, false));
         Input::Client { session: SessionId(1), id, deadline_ms, request }
     }
 
@@ -192,6 +207,30 @@ mod tests {
             assert!(waiting.release(&[LOAD], 0, START).into_iter().eq((0..16_384).map(|id| read(id, 1_000))));
             assert_eq!(waiting.bytes, 0);
         });
+    }
+
+    #[test]
+    fn uncached_key_of_a_vector_is_left_for_later_and_waits_only_when_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        // A disk warms its cache when it is opened.
+        let options = || DiskOptions { cache_bytes: 0, ..DiskOptions::default() };
+        let open = || Disk::open(folder.path(), options(), || ()).unwrap();
+        let (mut disk, mut waiting) = (open(), WaitingInputs::default());
+        let change = put(1, Some(&[1; 40_000]));
+        let update = DiskRequest::Update { slot: Slot::of_key(&LOAD.0), key: LOAD.0, change };
+        disk.submit(Ticket(1), update, &mut Vec::new()).unwrap();
+        disk.close().unwrap();
+        let (mut disk, mut vector) = (open(), DirectRead::new([LOAD.0, "absent".into()], true, false));
+        let input = |read| Input::Client {
+            session: SessionId(1),
+            id: 1,
+            deadline_ms: 1_000,
+            request: Request::DirectRead(read),
+        };
+        let admitted = waiting.admit(input(vector.clone()), &mut disk, START);
+        vector.keys[0].skipped = Some(Skipped::Later);
+        assert_eq!(admitted, Some(input(vector)));
+        assert_eq!(waiting.admit(read(2, 1_000), &mut disk, START), None);
     }
 
     #[test]

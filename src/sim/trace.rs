@@ -12,6 +12,7 @@ use starling_core::id::RequestId;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::client::{self, Answer, Mutation, Outcome, Request};
+use starling_core::wire::direct_read::{Held, Skipped};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
 use starling_core::wire::peer::PeerMessage;
@@ -141,7 +142,7 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
     match request {
         Request::Write(write) => Some(&write.key),
         Request::Read(read) => Some(&read.key),
-        Request::DirectRead(read) => Some(&read.key),
+        Request::DirectRead(read) => read.keys.first().map(|asked| &asked.key),
         Request::Explain { key } => Some(key),
         Request::Insert(insert) => insert.entries.first().map(|(key, _)| key),
         Request::Topology
@@ -348,7 +349,7 @@ pub(super) fn show_request(request: &Request) -> String {
         Request::DirectRead(read) => {
             format!(
                 "get {} directly, {}",
-                show_key(&read.key),
+                Vec::from_iter(read.keys.iter().map(|asked| show_key(&asked.key))).join(", "),
                 if read.wants_values { "values" } else { "hash" }
             )
         }
@@ -387,8 +388,15 @@ pub(super) fn show_answer(answer: &Answer) -> String {
         }
         Answer::Direct(None) => "declined".to_owned(),
         Answer::Direct(Some(reply)) => {
-            let values = reply.shown.as_ref().map(|shown| show_values(&shown.values, shown.deleted) + ", ");
-            format!("{}hash {:08x}", values.unwrap_or_default(), reply.hash.0 as u32)
+            let show = |state: &Result<Held, Skipped>| match state {
+                Ok(Held { shown, hash, .. }) => {
+                    let values = shown.as_ref().map(|shown| show_values(&shown.values, shown.deleted) + ", ");
+                    format!("{}hash {:08x}", values.unwrap_or_default(), hash.0 as u32)
+                }
+                Err(Skipped::Declined) => "declined".to_owned(),
+                Err(Skipped::Later) => "later".to_owned(),
+            };
+            Vec::from_iter(reply.keys.iter().map(show)).join("; ")
         }
         Answer::Read(read) if read.available => show_values(&read.values, read.deleted),
         Answer::Read(read) => {

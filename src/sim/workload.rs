@@ -134,6 +134,7 @@ impl Workload {
         }
         if profile.direct_reader {
             self.start_anywhere(hosts, direct_reads::run);
+            self.start_anywhere(hosts, direct_reads::run_many);
         }
         let (seed, is_aimed) = (self.rng.bits(), profile.is_aimed);
         for number in (0..shared_keys::CLIENTS).filter(|_| profile.sharers) {

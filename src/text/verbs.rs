@@ -53,7 +53,7 @@ pub const VERBS: &[Verb] = &[
         arguments: 1,
         shared: &["r", "atomic"],
         prompt_only: &["latest", "show-context"],
-        scenario_only: &["from"],
+        scenario_only: &["from", "beside"],
         usage: "get KEY [r=one|majority|all|NUMBER] [atomic] [latest] [show-context] [via=NAME] [deadline=2s]",
     },
     Verb {

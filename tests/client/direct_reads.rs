@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use starling::client::{Get, Reading};
 use starling::protocol::causality::RecordHash;
 use starling::protocol::ring::view::SlotDigest;
-use starling::protocol::wire::direct_read::{DirectReply, Shown};
+use starling::protocol::wire::direct_read::{DirectKey, DirectRead, DirectReply, Held, Shown, Skipped};
 
 use super::*;
 
@@ -30,7 +30,7 @@ struct Setup {
 type Watched = (Result<Reading, ReadError>, Vec<(usize, Request)>);
 
 impl Setup {
-    /// The client hedges after `hedge_after`. Coordinators serve the key `k`, reject `refused`, and ignore
+    /// The client hedges after `hedge_after`. Coordinators serve the keys `k`, `map` and `stale`, reject `refused`, and ignore
     /// all others.
     fn new(hedge_after: Duration) -> Setup {
         let replicas = Arc::new(Mutex::new([Replica::Has(1); 3]));
@@ -38,15 +38,13 @@ impl Setup {
         let cluster =
             Cluster::start(3, move |node, frame| match (&frame.request, script.lock().unwrap()[node]) {
                 (_, Replica::IsSilent) => Reaction::Silence,
-                (Request::DirectRead(read), Replica::Has(hash)) => {
-                    Reaction::Answer(reply(node, hash, read.wants_values))
-                }
-                (Request::DirectRead(read), Replica::IsSlow) => {
-                    Reaction::Later(SHORT, reply(node, 1, read.wants_values))
-                }
+                (Request::DirectRead(read), Replica::Has(hash)) => Reaction::Answer(reply(node, hash, read)),
+                (Request::DirectRead(read), Replica::IsSlow) => Reaction::Later(SHORT, reply(node, 1, read)),
                 (Request::DirectRead(_), Replica::Declines) => Reaction::Answer(Answer::Direct(None)),
                 (Request::DirectRead(_), Replica::HangsUp) => Reaction::HangUp,
-                (Request::Read(read), _) if read.key == "k" => Reaction::Answer(value("coordinated")),
+                (Request::Read(read), _) if ["k", "map", "stale"].iter().any(|key| read.key == key) => {
+                    Reaction::Answer(value("coordinated"))
+                }
                 (Request::Read(read), _) if read.key == "refused" => {
                     Reaction::Answer(refused(Code::Unavailable, "cut off"))
                 }
@@ -82,6 +80,25 @@ impl Setup {
         (reading, self.cluster.seen().drain(before..).map(|(node, frame)| (node, frame.request)).collect())
     }
 
+    /// Repeats `run` until all its keys are first read directly. Returns its result, and the keys of each request for values.
+    fn watch_vectors<T>(&self, run: impl Fn() -> T) -> (T, Vec<Vec<Bytes>>) {
+        poll("a direct read", || {
+            let before = self.cluster.seen().len();
+            let result = run();
+            let mut vectors = Vec::new();
+            for (_, frame) in self.cluster.seen().drain(before..) {
+                match frame.request {
+                    Request::DirectRead(read) if read.wants_values => {
+                        vectors.push(Vec::from_iter(read.keys.into_iter().map(|asked| asked.key)));
+                    }
+                    Request::Read(read) if read.key == "k" => return None,
+                    _ => {}
+                }
+            }
+            (!vectors.is_empty()).then_some((result, vectors))
+        })
+    }
+
     /// Like [`Setup::watch`], but repeats the read until it is sent directly. On a busy machine, the replicas can seem
     /// too far apart for that.
     fn watch_direct(&self, get: impl Fn() -> Get) -> Watched {
@@ -95,16 +112,22 @@ impl Setup {
 /// Longer than any test runs.
 const NO_HEDGING: Duration = Duration::from_secs(60);
 
-fn reply(node: usize, hash: u128, wants_values: bool) -> Answer {
-    let values = vec![Sibling { dot: dot(1), value: Some("direct".into()) }];
-    Answer::Direct(Some(DirectReply {
-        node: NodeId(node as u64 + 1),
-        digest: SlotDigest(1),
-        majority: 2,
-        hash: RecordHash(hash),
-        time: None,
-        shown: wants_values.then(|| Shown { values, ..Shown::default() }),
-    }))
+/// Some keys are special. The value of a key that starts with `echo` is the key itself.
+fn reply(node: usize, hash: u128, read: &DirectRead) -> Answer {
+    let state = |DirectKey { key, .. }: &DirectKey| {
+        let (hash, value) = match &key[..] {
+            b"map" => return Err(Skipped::Declined),
+            b"cold" if read.keys.len() > 1 => return Err(Skipped::Later),
+            b"stale" => (node as u128, "stale".into()),
+            [b'e', b'c', b'h', b'o', ..] => (hash, key.clone()),
+            _ => (hash, "direct".into()),
+        };
+        let values = vec![Sibling { dot: dot(1), value: Some(value) }];
+        let shown = read.wants_values.then(|| Shown { values, ..Shown::default() });
+        Ok(Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(hash), shown })
+    };
+    let keys = read.keys.iter().map(state).collect();
+    Answer::Direct(Some(DirectReply { node: NodeId(node as u64 + 1), time: None, keys }))
 }
 
 fn read(get: Get) -> Reading {
@@ -209,4 +232,76 @@ fn late_replies_from_replicas_still_count() {
         let (result, _) = setup.watch_direct(|| get(&setup.client));
         assert_eq!(result.unwrap().values(), ["direct"]);
     }
+}
+
+fn latest(results: Vec<Result<Reading, ReadError>>) -> Vec<Option<Bytes>> {
+    results.into_iter().map(|result| result.ok()?.latest().cloned()).collect()
+}
+
+#[test]
+fn concurrent_gets_share_a_message_but_not_their_outcomes() {
+    let setup = Setup::new(NO_HEDGING);
+    let keys = ["k", "map", "stale", "cold", "echo"];
+    let expected = ["direct", "coordinated", "coordinated", "direct", "echo"].map(|value| Some(value.into()));
+    let gets = || block_on(setup.client.batch(keys.map(|key| setup.client.get(key))));
+    let get_many = || block_on(setup.client.get_many(keys).into_future());
+    for (results, vectors) in [setup.watch_vectors(gets), setup.watch_vectors(get_many)] {
+        assert_eq!(latest(results), expected);
+        assert_eq!(vectors, [&keys[..], &["cold"]]);
+    }
+}
+
+#[test]
+fn atomic_and_other_reads_have_separate_vectors() {
+    let setup = Setup::new(NO_HEDGING);
+    let gets = || [setup.get(), setup.get().non_atomic(), setup.get()];
+    let (_, mut vectors) = setup.watch_vectors(|| block_on(setup.client.batch(gets())));
+    vectors.sort();
+    assert_eq!(vectors, [&["k"][..], &["k", "k"]]);
+}
+
+#[test]
+fn get_does_not_depend_on_the_get_that_opened_its_vector() {
+    let setup = Setup::new(NO_HEDGING);
+    for is_cancelled in [false, true] {
+        let (reading, _) = setup.watch_vectors(|| {
+            let (mut first, mut second) = (setup.get().into_future(), setup.get().into_future());
+            for get in [&mut first, &mut second] {
+                block_on(futures_lite::future::poll_once(get));
+            }
+            let _never_polled = (!is_cancelled).then_some(first);
+            block_on(second)
+        });
+        assert_eq!(reading.unwrap().values(), ["direct"]);
+    }
+}
+
+#[test]
+fn each_get_in_a_vector_keeps_its_deadline() {
+    let setup = Setup::new(NO_HEDGING);
+    setup.set([Replica::IsSlow; 3]);
+    let gets = || [setup.client.get("ignored").deadline(SHORT / 10), setup.get()];
+    let (results, _) = setup.watch_vectors(|| block_on(setup.client.batch(gets())));
+    assert_eq!(latest(results), [None, Some("direct".into())]);
+}
+
+#[test]
+fn get_many_keeps_the_order_and_an_oversized_key_fails_alone() {
+    let setup = Setup::new(NO_HEDGING);
+    let mut keys = Vec::from_iter((0..600).map(|number| Bytes::from(format!("echo{number}"))));
+    keys[300] = vec![0; 32 << 20].into();
+    let (results, vectors) = setup.watch_vectors(|| block_on(setup.client.get_many(&keys).into_future()));
+    assert_eq!(results[300].as_ref().unwrap_err().problem().code, Code::BadKey);
+    let expected = keys.iter().map(|key| key.starts_with(b"echo").then(|| key.clone()));
+    assert_eq!(latest(results), Vec::from_iter(expected));
+    assert_eq!(vectors.iter().map(Vec::len).max(), Some(128));
+    assert_eq!(block_on(setup.client.get_many([""; 0]).into_future()), []);
+}
+
+#[test]
+fn direct_reads_back_off_when_most_keys_are_declined() {
+    let setup = Setup::new(NO_HEDGING);
+    setup.watch_vectors(|| block_on(setup.client.get_many(["map"; 100]).into_future()));
+    let (_, requests) = setup.watch(setup.client.get("map"));
+    assert!(matches!(requests[..], [(_, Request::Read(_))]), "{requests:?}");
 }

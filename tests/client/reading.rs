@@ -28,6 +28,18 @@ fn batch_returns_the_result_of_each_request_in_order() {
 }
 
 #[test]
+fn get_many_reads_only_a_few_large_values_ahead_of_its_stream() {
+    let large: &str = "v".repeat(1 << 20).leak();
+    let cluster = Cluster::start(1, move |_, _| Reaction::Answer(value(large)));
+    let client = block_on(Client::connect(cluster.options())).unwrap();
+    let get = client.get_many((0..200).map(|number| number.to_string())).deadline(Duration::from_secs(60));
+    let first =
+        futures_lite::stream::block_on(get.stream()).take(2).map(|reading| reading.unwrap().key().clone());
+    assert_eq!(Vec::from_iter(first), ["0", "1"]);
+    assert!(cluster.seen().len() <= 32, "{} reads", cluster.seen().len());
+}
+
+#[test]
 fn read_is_retried_while_the_key_is_unavailable() {
     let tries = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&tries);

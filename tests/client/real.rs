@@ -5,7 +5,7 @@ use std::path::Path;
 
 use async_std::channel::{Sender, bounded};
 use async_std::task::JoinHandle;
-use starling::client::{Fault, Reading};
+use starling::client::{Fault, Reading, Scope};
 use starling::protocol::config::NodeConfig;
 use starling::server::disk::DiskOptions;
 use starling::server::{RunError, ServerOptions, run};
@@ -112,6 +112,49 @@ fn direct_reads_never_return_values_from_a_stale_replica() {
         writer.put_with(&written.context, "new").await.unwrap();
         read_until_direct(&client, |reading| assert_eq!(reading.values(), ["new"])).await;
         for node in [n1, n2, n3] {
+            node.stop.send(()).await.unwrap();
+            node.ended.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn vector_serves_small_and_large_values_and_refuses_only_the_keys_outside_the_scope() {
+    block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::create("test").unwrap();
+        let nodes = start_three(&authority, dir.path()).await;
+        let connect = |issued: starling::client::Issued| {
+            Client::connect(ConnectOptions::new([nodes[0].address], issued.credentials().unwrap()))
+        };
+        let admin = connect(authority.issue_client("admin", Role::Admin).unwrap()).await.unwrap();
+        let entries = [("cart", 1), ("cart:large", 100_000), ("bank", 2), ("cart:medium", 10_000)];
+        for (key, bytes) in entries {
+            admin
+                .put_blind(key, vec![7; bytes])
+                .w(Level::All)
+                .deadline(Duration::from_secs(30))
+                .await
+                .unwrap();
+        }
+        let scope = Scope::of_prefixes(["cart"]).unwrap();
+        let shop =
+            connect(authority.issue_scoped_client("shop", Role::Reader, &scope).unwrap()).await.unwrap();
+        for _ in 0..3 {
+            read_until_direct(&shop, drop).await;
+            let results = shop.get_many(entries.map(|(key, _)| key)).await.into_iter();
+            let sizes = results.map(|result| match result {
+                Ok(reading) => Ok(reading.values()[0].len()),
+                Err(error) => Err(error.problem().code),
+            });
+            assert_eq!(Vec::from_iter(sizes), [Ok(1), Ok(100_000), Err(Code::Forbidden), Ok(10_000)]);
+        }
+        let (from, deadline) = (["n1", "n2"].map(String::from), Duration::from_secs(30));
+        let [cart, bank] = ["cart", "bank"].map(Bytes::from);
+        assert!(shop.get_from(&cart, std::slice::from_ref(&bank), false, &from, deadline).await.is_some());
+        assert_eq!(shop.get_from(&bank, &[], false, &from, deadline).await, None);
+        assert_eq!(shop.get_from(&bank, &[cart], false, &from, deadline).await, None);
+        for node in nodes {
             node.stop.send(()).await.unwrap();
             node.ended.await.unwrap();
         }

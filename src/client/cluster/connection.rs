@@ -28,7 +28,7 @@ const STALE_AFTER: Duration = Duration::from_secs(1);
 /// How often to fetch the round-trip time from QUIC, which takes a lock.
 const DISTANCE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long to stop sending direct reads to a node that declined one. Most reasons for declining last a
+/// How long to stop sending direct reads to a node that declined a whole request. The reasons for that last a
 /// while, and each declined read wastes a round trip.
 const DIRECT_READ_PAUSE: Duration = Duration::from_millis(200);
 
@@ -42,6 +42,8 @@ struct State {
     next: u64,
     /// Requests awaiting a response, by number.
     pending: BTreeMap<u64, PendingRequest>,
+    /// The total [weight](PendingRequest::weight) of the pending requests.
+    weight: usize,
     /// Why the connection closed; `None` while it is open.
     ended: Option<Problem>,
     stall: Stall,
@@ -61,10 +63,16 @@ struct State {
     distance_at: Moment,
 }
 
+impl State {
+    fn take_pending(&mut self, id: u64) -> Option<PendingRequest> {
+        self.pending.remove(&id).inspect(|request| self.weight -= request.weight)
+    }
+}
+
 /// How busy and how fast a connection is.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ConnectionLoad {
-    /// The number of requests awaiting a response.
+    /// The number of requests awaiting a response. Each key of a direct read counts as one.
     pub(crate) pending: usize,
     /// The shortest network round trip.
     pub(crate) distance: Option<Duration>,
@@ -79,6 +87,8 @@ struct PendingRequest {
     replies: Arc<ReplySender>,
     attempt: u32,
     kind: RequestKind,
+    /// The number of keys of a direct read; otherwise 1.
+    weight: usize,
     sent: Moment,
 }
 
@@ -108,7 +118,7 @@ impl Attempt {
 impl PendingRequests for Connection {
     fn forget(&self, id: u64) {
         let mut state = self.state();
-        state.pending.remove(&id);
+        state.take_pending(id);
         self.close_if_drained(&state);
     }
 }
@@ -127,6 +137,7 @@ impl Connection {
         let state = State {
             next: 1,
             pending: BTreeMap::new(),
+            weight: 0,
             ended: None,
             stall: Stall::default(),
             unacknowledged_since: None,
@@ -178,10 +189,13 @@ impl Connection {
             state.used_at = now;
             let kind = RequestKind::of(&attempt.request);
             state.response_times.on_sent(kind, id, now);
+            let weight = if let Request::DirectRead(read) = &attempt.request { read.keys.len() } else { 1 };
+            state.weight += weight;
             let request = PendingRequest {
                 replies: Arc::clone(&attempt.replies),
                 attempt: attempt.number,
                 kind,
+                weight,
                 sent: now,
             };
             state.pending.insert(id, request);
@@ -200,7 +214,7 @@ impl Connection {
         if let Err(problem) = self.sender.send(frame) {
             // The code that removes a request from `pending` must reply to it. If the reader task has already
             // exited, it has done both.
-            let request = self.state().pending.remove(&id);
+            let request = self.state().take_pending(id);
             if let Some(request) = request {
                 request.reply(Reply::NotSent(problem));
             }
@@ -230,7 +244,7 @@ impl Connection {
         }
         let takes_direct_reads = state.declined_at.is_none_or(|at| now >= at + DIRECT_READ_PAUSE);
         ConnectionLoad {
-            pending: state.pending.len(),
+            pending: state.weight,
             distance: Some(state.distance.get()),
             responses: state.response_times.responses(kind, now),
             is_stalled: state.stall.is_active(now),
@@ -300,7 +314,7 @@ impl Connection {
         loop {
             let result = receiver.receive(&mut frames).await;
             let now = platform.now();
-            frames.iter().for_each(|frame| sizes.record(frame.answer.value_bytes(), now));
+            frames.iter().for_each(|frame| sizes.record(frame.answer.largest_value_bytes(), now));
             self.dispatch(&mut frames, now);
             if let Err(problem) = result {
                 return problem;
@@ -316,7 +330,7 @@ impl Connection {
             state.unacknowledged_since = None;
             state.distance.on_round_trip();
             for frame in frames.drain(..) {
-                let request = state.pending.remove(&frame.id);
+                let request = state.take_pending(frame.id);
                 // A node that is cut off refuses new requests at once, while its earlier ones still hang.
                 let code = frame.answer.problem().map(|problem| problem.code);
                 let is_progress = !code.is_some_and(is_retryable);
@@ -341,7 +355,7 @@ impl Connection {
     /// Marks the connection as closed, so that nothing more is sent, and returns the requests still pending.
     fn end(&self, problem: &Problem) -> BTreeMap<u64, PendingRequest> {
         let mut state = self.state();
-        state.ended = Some(problem.clone());
+        (state.ended, state.weight) = (Some(problem.clone()), 0);
         std::mem::take(&mut state.pending)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI32, Ordering};
 
-/// Whether atomic direct reads succeed often enough to be worth trying. They fail on keys that are being written.
+/// Whether direct reads succeed often enough to be worth trying.
 #[derive(Debug, Default)]
 pub(crate) struct DirectReadCredit(AtomicI32);
 

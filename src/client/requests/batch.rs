@@ -23,7 +23,7 @@ impl Client {
     /// time, and fewer if the values are large.
     ///
     /// Each request is routed to a replica of its own key. A batch is not atomic: some requests may fail
-    /// while others take effect.
+    /// while others take effect. To read many keys, [`get_many`](Client::get_many) is faster.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) {
@@ -34,7 +34,6 @@ impl Client {
     ///         println!("{key}: {error}");
     ///     }
     /// }
-    /// let readings = client.batch(carts.map(|(key, _)| client.get(key))).await;
     /// # }
     /// ```
     pub async fn batch<R: IntoFuture>(&self, requests: impl IntoIterator<Item = R>) -> Vec<R::Output> {
@@ -45,8 +44,13 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn concurrent_requests_max(&self) -> usize {
-        in_flight_max(self.cluster.response_sizes.largest(self.cluster.now()))
+        concurrency(&self.cluster)
     }
+}
+
+/// How many requests a batch may have in flight now.
+pub(crate) fn concurrency(cluster: &Cluster) -> usize {
+    in_flight_max(cluster.response_sizes.largest(cluster.now()))
 }
 
 fn in_flight_max(response_bytes: usize) -> usize {

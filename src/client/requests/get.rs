@@ -11,9 +11,10 @@ use starling_core::wire::client::{Level, ReadAnswer};
 
 use crate::client::{Client, bytes_of};
 use crate::cluster::Cluster;
+use crate::cluster::vectors::{ReplicaIds, Vector, Verdict};
 use crate::error::ReadError;
 use crate::options::ReadOptions;
-use crate::read::direct::{DirectRequests, DirectResult, ReplicaIds};
+use crate::read::direct::DirectGet;
 use crate::read::read;
 use crate::results::reading::Reading;
 
@@ -28,11 +29,12 @@ pub struct Get {
 
 impl Client {
     /// Performs one direct read from the named nodes, whether or not they are replicas of the key. Returns
-    /// `None` unless they agree.
+    /// `None` unless they agree. The keys in `beside` share the message, and their results are dropped.
     #[doc(hidden)]
     pub async fn get_from(
         &self,
         key: &Bytes,
+        beside: &[Bytes],
         atomic: bool,
         names: &[String],
         deadline: Duration,
@@ -41,14 +43,14 @@ impl Client {
         for name in names {
             nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);
         }
-        let now = self.cluster.now();
-        match DirectRequests::send(&self.cluster, key, atomic, nodes, now, now + deadline)
-            .result(&self.cluster, now + deadline)
-            .await
-        {
-            DirectResult::Agreed(answer) => Some(answer),
-            DirectResult::Failed | DirectResult::Pending => None,
-        }
+        let (cluster, deadline) = (&self.cluster, self.cluster.now() + deadline);
+        let (vector, keys) =
+            (Vector::new(nodes, atomic, Duration::ZERO), [beside, std::slice::from_ref(key)].concat());
+        let mut direct = DirectGet::send_apart(cluster, vector, &keys, deadline);
+        let Verdict::Agreed(answer) = direct.final_verdict(cluster, key, |_| deadline).await? else {
+            return None;
+        };
+        Some(answer)
     }
 
     /// Reads a key. The result holds all of its concurrent values, and the [`Context`] that a write needs to
@@ -116,10 +118,11 @@ impl Get {
     ///
     /// * the read uses a consistency level other than a majority, or allows only one attempt;
     /// * you called [`atomic`](Get::atomic), and over a quarter of such direct reads have lately failed;
+    /// * replicas have lately declined over a quarter of the keys, as they do with maps;
     /// * `ConnectOptions::via` is set, or `ConnectOptions::hedge` is false;
     /// * the nearest replicas are not connected yet, or are not a majority, as when each site has one;
     /// * more writes than reads are in flight, because sending them together keeps the batches large;
-    /// * too few replicas are eligible. A replica is not eligible if it has declined a direct read in
+    /// * too few replicas are eligible. A replica is not eligible if it has declined a whole request in
     ///   the last 200 ms, for example because a ring change is moving the key.
     pub fn coordinated(mut self) -> Get {
         self.options.coordinated = true;

@@ -130,10 +130,10 @@ impl Request {
                 mutation.context().map_or(0, |context| context.as_bytes().len()),
             ),
             Request::Read(Read { key, .. })
-            | Request::DirectRead(DirectRead { key, .. })
             | Request::Explain { key }
             | Request::ReadLocal(ReadLocal { key })
             | Request::PollChanges(PollChanges { prefix: key, .. }) => (key.len(), 0, 0),
+            Request::DirectRead(read) => (read.keys.iter().map(|asked| asked.key.len()).sum(), 0, 0),
             Request::ListKeys(ListKeys { range, .. }) => {
                 (range.from.len() + range.to.as_ref().map_or(0, Bytes::len), 0, 0)
             }
@@ -206,7 +206,7 @@ pub enum Answer {
     Settings(#[serde(with = "named")] NodeSettings),
     /// Response to `Insert`.
     Inserted(#[serde(with = "named")] Inserted),
-    /// Response to `DirectRead`; `None` if the client must read through a coordinator instead.
+    /// Response to `DirectRead`; `None` if the node cannot serve direct reads at present.
     Direct(Option<DirectReply>),
     /// Response to `Activity`.
     Activity(#[serde(with = "named")] Box<Activity>),
@@ -215,16 +215,27 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The total size of the values in a response about one key.
+    /// The total size of the values in a response to a read or write.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
-        let values: &[Sibling] = match self {
-            Answer::Read(read) => &read.values,
-            Answer::Written(Written { found: Some(found), .. }) => &found.values,
-            Answer::Direct(Some(reply)) => reply.shown.as_ref().map_or(&[], |shown| &shown.values),
-            _ => &[],
+        self.value_bytes_by_key().sum()
+    }
+
+    /// The size of the values of the largest key in the response.
+    #[must_use]
+    pub fn largest_value_bytes(&self) -> usize {
+        self.value_bytes_by_key().max().unwrap_or(0)
+    }
+
+    fn value_bytes_by_key(&self) -> impl Iterator<Item = usize> {
+        let (one, many) = match self {
+            Answer::Read(read) => (Some(&read.values), &[][..]),
+            Answer::Written(Written { found: Some(found), .. }) => (Some(&found.values), &[][..]),
+            Answer::Direct(Some(reply)) => (None, &reply.keys[..]),
+            _ => (None, &[][..]),
         };
-        values.iter().filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len).sum()
+        let shown = many.iter().flatten().filter_map(|held| Some(&held.shown.as_ref()?.values));
+        one.into_iter().chain(shown).map(|values| value_bytes(values))
     }
 
     /// Why the request failed, if it did. A write that failed may still have been applied.
@@ -275,6 +286,12 @@ impl Answer {
             | Answer::Direct(_) => false,
         }
     }
+}
+
+/// The total size of a key's values.
+#[must_use]
+pub fn value_bytes(values: &[Sibling]) -> usize {
+    values.iter().filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len).sum()
 }
 
 /// The outcome of a write.

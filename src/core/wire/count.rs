@@ -43,7 +43,7 @@ counts! {
     ActorChanges = "actor_changes" => "actor_changes_total",
     /// Memory used by the record cache.
     CachedRecordBytes = "cached_record_bytes" => "cached_record_bytes",
-    /// Direct read requests from clients, for either values or a hash.
+    /// Keys in direct reads from clients, for either values or a hash.
     DirectReads = "direct_reads" => "direct_reads_total",
     /// Size of the data directory.
     DiskBytes = "disk_bytes" => "disk_bytes",

@@ -3,28 +3,78 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Answer, ReadAnswer};
+use super::client::ReadAnswer;
 use crate::causality::{ContextToken, RecordHash, Sibling};
 use crate::id::NodeId;
 use crate::ring::view::SlotDigest;
 use crate::time::WallTime;
 
-/// Asks one replica for its local record of a key.
+/// The most keys in one [`DirectRead`].
+pub const KEYS_MAX: usize = 128;
+
+/// Asks one replica for its local records of a *vector* of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectRead {
-    pub key: Bytes,
-    /// Whether to return the values as well as the hash.
+    pub keys: Vec<DirectKey>,
+    /// Whether to return the values as well as the hashes.
     pub wants_values: bool,
     /// Whether no later read may return an older state.
     pub atomic: bool,
 }
 
-/// One replica's durable state of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectKey {
+    pub key: Bytes,
+    /// The reply for this key, if the server has decided it before the node sees the request.
+    #[serde(skip)]
+    pub skipped: Option<Skipped>,
+}
+
+impl DirectRead {
+    pub fn new(keys: impl IntoIterator<Item = Bytes>, wants_values: bool, atomic: bool) -> DirectRead {
+        let keys = keys.into_iter().map(|key| DirectKey { key, skipped: None }).collect();
+        DirectRead { keys, wants_values, atomic }
+    }
+
+    /// The key of a vector of one. Only such a read may wait for the disk or the reply budget, because it delays
+    /// no other key.
+    #[must_use]
+    pub fn lone_key(&self) -> Option<&Bytes> {
+        if let [DirectKey { key, skipped: None }] = &self.keys[..] { Some(key) } else { None }
+    }
+
+    /// Skips the remaining keys for which `is_skipped` returns true.
+    pub fn skip(&mut self, why: Skipped, mut is_skipped: impl FnMut(&Bytes) -> bool) {
+        for DirectKey { key, skipped } in &mut self.keys {
+            *skipped = skipped.or_else(|| is_skipped(key).then_some(why));
+        }
+    }
+}
+
+/// One replica's reply to a [`DirectRead`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectReply {
     /// The replica's id. A name would be ambiguous, because a node may have the same name as a member that it
     /// replaced.
     pub node: NodeId,
+    /// For an atomic read, the replica's node time, if it knows it.
+    pub time: Option<WallTime>,
+    /// One result for each key, in request order.
+    pub keys: Vec<Result<Held, Skipped>>,
+}
+
+/// Why a reply has no state for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Skipped {
+    /// The key needs a coordinator.
+    Declined,
+    /// The record is not cached, not synced or too large, and would delay the other keys. Ask for it alone.
+    Later,
+}
+
+/// One replica's durable state of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
     /// The replica's hash of the configuration of the key's slot.
     pub digest: SlotDigest,
     /// The size of a majority in that configuration.
@@ -33,8 +83,6 @@ pub struct DirectReply {
     pub hash: RecordHash,
     /// The values, if they were requested and the key needs no coordinator.
     pub shown: Option<Shown>,
-    /// For an atomic read, the replica's node time, if it knows it.
-    pub time: Option<WallTime>,
 }
 
 /// The client-visible part of a record. The fields match those of [`ReadAnswer`].
@@ -52,16 +100,14 @@ pub struct Shown {
     pub others_expire: Vec<Option<WallTime>>,
 }
 
-/// Combines the replies on the client. Returns the result if the replies come from a majority and agree on
+/// Combines the replies for one key on the client, each with its [node](DirectReply::node) and [time](DirectReply::time).
+/// Returns the result if the replies come from a majority and agree on
 /// both the record hash and the slot digest, and no value has expired by the time of any of them.
 #[must_use]
-pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
+pub fn agreed(states: impl IntoIterator<Item = (NodeId, Option<WallTime>, Held)>) -> Option<ReadAnswer> {
     let (mut first, mut values, mut replies) = (None, None, Vec::new());
     let mut latest = None;
-    for answer in answers {
-        let Answer::Direct(Some(DirectReply { node, digest, majority, hash, shown, time })) = answer else {
-            return None;
-        };
+    for (node, time, Held { digest, majority, hash, shown }) in states {
         planted!(DirectRepliesNotCompared => let hash = Default::default());
         if *first.get_or_insert((digest, hash, majority)) != (digest, hash, majority)
             || replies.contains(&node)

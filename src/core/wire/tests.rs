@@ -13,6 +13,7 @@ use super::boot::LogProgress;
 use super::changes::{HistoryMessage, KeyChange, WatchCursor};
 use super::client::*;
 use super::digest_read::Equal;
+use super::direct_read::{Held, Skipped};
 use super::gc::GcMessage;
 use super::gossip::{Body, Gossip};
 use super::history::HistoryQuery;
@@ -166,11 +167,8 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ("activity", Request::Activity(Default::default())),
         ("ring", Request::Ring(ring)),
         ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
-        ("direct-read", Request::DirectRead(DirectRead { key: key(), wants_values: true, atomic: false })),
-        (
-            "direct-read-atomic",
-            Request::DirectRead(DirectRead { key: key(), wants_values: true, atomic: true }),
-        ),
+        ("direct-read", Request::DirectRead(DirectRead::new([key(), key()], true, false))),
+        ("direct-read-atomic", Request::DirectRead(DirectRead::new([key()], true, true))),
         ("set-client-faults", Request::SetClientFaults(Some(source))),
     ];
     let frame = |(name, request)| (name, ClientFrame { id: 3, deadline_ms: 250, request });
@@ -283,14 +281,9 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
     };
     let settings = NodeSettings { values: [("a".into(), "1".into())].into(), ..NodeSettings::default() };
     let outcomes = vec![Insertion::Committed(DOT), Insertion::Unknown, Insertion::NotApplied];
-    let direct = DirectReply {
-        node: NODE,
-        digest: SlotDigest(1),
-        majority: 2,
-        hash: RecordHash(3),
-        shown: None,
-        time: None,
-    };
+    let held = Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(3), shown: None };
+    let keys = vec![Ok(held), Err(Skipped::Declined), Err(Skipped::Later)];
+    let direct = DirectReply { node: NODE, time: None, keys };
     let others = vec![
         ("topology", Answer::Topology(topology)),
         ("status", Answer::Status(status)),

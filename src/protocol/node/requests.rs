@@ -206,8 +206,9 @@ impl Node {
             Request::Status => Answer::Status(self.status(now)),
             Request::Ring(request) => self.answer_ring_request(now, request, out),
             Request::DirectRead(read) => {
-                self.counts.direct_reads += 1;
-                self.counts.reads += u64::from(read.wants_values);
+                let keys = read.keys.iter().filter(|asked| asked.skipped.is_none()).count() as u64;
+                self.counts.direct_reads += keys;
+                self.counts.reads += if read.wants_values { keys } else { 0 };
                 match self.replication_if_running(now, out) {
                     Some((_, mut env)) => return direct_read::on_request(session, id, read, &mut env),
                     None => Answer::Direct(None),

@@ -9,14 +9,17 @@ mod latency;
 use std::collections::BTreeMap;
 
 use starling_core::consensus::BallotIssuer;
-use starling_core::id::{Actor, Lsn, NodeId};
+use starling_core::id::{Actor, Lsn, NodeId, SessionId};
 use starling_core::time::Now;
+use starling_core::wire::direct_read::Skipped;
 
 use self::dot_issuer::DotIssuer;
 use self::increments::RecentIncrements;
 use self::insert_acks::PendingAcks;
 use self::keyed_reads::KeyedReads;
 use self::latency::PeerLatencies;
+use crate::disk_tracker::PendingDirectRead;
+use crate::storage::op::HashedRecord;
 
 /// The state that all writes on a node share.
 #[derive(Debug)]
@@ -56,6 +59,23 @@ pub struct ReadState {
     pub staleness: Staleness,
     /// The log position that was last reported to each peer for an atomic direct read.
     pub reported: BTreeMap<NodeId, Lsn>,
+    /// The direct reads that are waiting for the disk, by number.
+    pub vectors: BTreeMap<u64, Vector>,
+}
+
+/// A direct read in progress.
+#[derive(Clone, Debug)]
+pub struct Vector {
+    /// The client's connection, and its request id.
+    pub request: (SessionId, u64),
+    pub wants_values: bool,
+    pub atomic: bool,
+    /// What the disk has returned for each key. A key counts as declined until then.
+    pub found: Vec<Result<(PendingDirectRead, HashedRecord), Skipped>>,
+    /// The number of keys that are waiting for the disk.
+    pub waiting: usize,
+    /// The size of the records in `found`.
+    pub bytes: usize,
 }
 
 /// Counts of sampled reads since the node started.

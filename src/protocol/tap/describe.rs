@@ -78,7 +78,9 @@ pub(super) fn request(request: &Request, keys: &[Bytes]) -> Option<(Bytes, Descr
             Some((key, named(&label).with_values(value.map(Some))))
         }
         Request::Read(read) => Some((followed(&read.key)?, named("get"))),
-        Request::DirectRead(read) => Some((followed(&read.key)?, named("direct get"))),
+        Request::DirectRead(read) => {
+            Some((read.keys.iter().find_map(|asked| followed(&asked.key))?, named("direct get")))
+        }
         Request::Explain { key } => Some((followed(key)?, named("explain"))),
         Request::Insert(insert) => insert
             .entries
@@ -103,9 +105,11 @@ pub(super) fn response(answer: &Answer, purpose: Purpose) -> Description {
         Answer::Read(read) if !read.fields.is_empty() => named("value").with_map(&read.values),
         Answer::Read(read) if read.available => found(&read.values),
         Answer::Read(_) => named("unavailable"),
-        Answer::Direct(Some(reply)) => {
-            reply.shown.as_ref().map_or(named("digest"), |shown| found(&shown.values))
-        }
+        Answer::Direct(Some(reply)) => match &reply.keys[..] {
+            [Ok(held)] => held.shown.as_ref().map_or(named("digest"), |shown| found(&shown.values)),
+            [Err(_)] => named("declined"),
+            keys => named(&format!("{} keys", keys.len())),
+        },
         Answer::Direct(None) => named("declined"),
         Answer::Refused(problem) => named(&problem.code.name().replace('_', " ")),
         _ => named("reply"),

@@ -102,7 +102,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             if from.iter().enumerate().any(|(at, name)| from[..at].contains(name)) {
                 return Err(invalid("from names a node twice"));
             }
-            ClientOperation::Get { key, r, atomic: atomic_if_set, from }
+            ClientOperation::Get { key, r, atomic: atomic_if_set, from, beside: scenario.beside }
         }
         Action::List if is_watch && (reverse || r != Level::Majority) => {
             return Err(invalid("a watch has no direction or consistency level"));
@@ -130,6 +130,9 @@ fn check_combination(options: &Options) -> Result<(), &'static str> {
     }
     if !scenario.from.is_empty() && (via.is_some() || *r != Level::Majority) {
         return Err("a direct read has no coordinator or consistency level");
+    }
+    if scenario.beside.is_some() && scenario.from.is_empty() {
+        return Err("beside applies only to a direct read: add from");
     }
     if scenario.times.is_some() && scenario.once.is_some() && *atomic != Some(true) {
         return Err("times cannot be combined with once");

@@ -95,7 +95,13 @@ fn parses_every_element_of_the_language() {
     let StepAction::Request(get) = &steps[1].action else { panic!() };
     assert_eq!(
         get.operation,
-        ClientOperation::Get { key: "cart".into(), r: Level::Count(2), atomic: Some(true), from: Vec::new() }
+        ClientOperation::Get {
+            key: "cart".into(),
+            r: Level::Count(2),
+            atomic: Some(true),
+            from: Vec::new(),
+            beside: None
+        }
     );
     assert_eq!((get.deadline, get.via.as_deref()), (Duration::from_millis(1_500), Some("n1")));
     let values = ["apple".to_owned(), "two # words".to_owned()];
@@ -173,7 +179,7 @@ fn errors_give_the_position_and_a_fix() {
         ("at 1s put k", "line 1, column 13: expected a value"),
         (
             "at 1s get k w=one",
-            "line 1, column 13: get has no option \"w=one\"; its options are r, atomic, from, via, as",
+            "line 1, column 13: get has no option \"w=one\"; its options are r, atomic, from, beside, via, as",
         ),
         ("at 1s get k r=most", "\"most\" is not a consistency level"),
         ("at 1s get k r", "r needs a value, as in r=..."),

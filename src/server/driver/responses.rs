@@ -47,7 +47,8 @@ impl Driver {
             Answer::Topology(topology) => self.drop_evicted(&mut topology.members),
             _ => {}
         }
-        let fits = state.reply_budget.on_reply(session, id) || answer.value_bytes() <= SMALL_REPLY_BYTES_MAX;
+        let fits =
+            state.reply_budget.on_reply(session, id) || answer.largest_value_bytes() <= SMALL_REPLY_BYTES_MAX;
         let Some(Session { link, meter }) = state.sessions.get(&session) else {
             state.requests.end((session, id), &answer, None, now);
             if let Some(link) = state.relayed.remove(&session) {

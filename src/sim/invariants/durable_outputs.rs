@@ -47,7 +47,9 @@ pub(crate) fn is_early_answer(
     answer: &Answer,
 ) -> bool {
     match answer {
-        Answer::Direct(Some(reply)) => is_early_hash(disk, key, reply.hash),
+        Answer::Direct(Some(reply)) => {
+            reply.keys.iter().flatten().any(|held| is_early_hash(disk, key, held.hash))
+        }
         // With further replies, a value may be durable on another replica.
         Answer::Read(read) if read.replies == [own] => {
             read.values.iter().any(|value| is_early_dot(disk, key, value.dot))

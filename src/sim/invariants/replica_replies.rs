@@ -12,6 +12,7 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::direct_read::DirectKey;
 use starling_core::wire::keys::{KeyRange, KeysMessage};
 use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_core::wire::peer::{Purpose, Repetition};
@@ -143,17 +144,20 @@ impl ReplicaReplies {
         is_wrong.then_some("stores a value with another expiry time than its client asked for")
     }
 
-    /// Checks the response to a direct read.
+    /// Checks the response to a direct read of one key.
     pub(crate) fn check_answer(node: &Node, disk: &Disk, ask: &Request, answer: &Answer) -> Unmet {
         let (Request::DirectRead(read), Answer::Direct(Some(reply))) = (ask, answer) else { return None };
-        let slot = node.ring_view()?.slot(Slot::of_key(&read.key));
+        let ([DirectKey { key, .. }], [Ok(reply)]) = (&read.keys[..], &reply.keys[..]) else {
+            return Some("answers a direct read with the wrong number of keys");
+        };
+        let slot = node.ring_view()?.slot(Slot::of_key(key));
         if !slot.is_replica(node.id())
             || reply.digest != slot.digest
             || 2 * usize::from(reply.majority) <= slot.read_set().len()
         {
             return Some("answers a direct read for other replicas than the key's");
         }
-        let record = stored(disk, &read.key).filter(|record| record.hash(&read.key) == reply.hash)?;
+        let record = stored(disk, key).filter(|record| record.hash(key) == reply.hash)?;
         let shown = reply.shown.as_ref()?;
         if record.is_unsettled() {
             return Some("shows a direct read a state that may never be chosen");

@@ -92,7 +92,7 @@ impl Sharer {
                 self.record_read(key, index, answer)
             }
             Call::DirectRead => {
-                let answer = direct_reads::read(&mut self.sim, &name, true).await;
+                let answer = direct_reads::read(&mut self.sim, &name, &[], true).await;
                 self.record_read(key, index, answer)
             }
             Call::Insert(value) => {

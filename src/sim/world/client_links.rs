@@ -45,7 +45,7 @@ impl World {
         let (now, bytes, mut delay) = (self.cluster.now(), answer.value_bytes(), Duration::ZERO);
         if let Some(links) = &mut self.client_links {
             let budget = links.budgets.entry(host).or_default();
-            if !budget.on_reply(session, id) && bytes > SMALL_REPLY_BYTES_MAX {
+            if !budget.on_reply(session, id) && answer.largest_value_bytes() > SMALL_REPLY_BYTES_MAX {
                 return self.respond(host, session, id, overloaded());
             }
             let idle_at = links.idle_at.entry(session).or_default();

@@ -47,7 +47,7 @@ struct KeyFacts {
 pub(super) fn keys_of(request: &Request) -> Vec<Bytes> {
     match request {
         Request::Read(read) => vec![read.key.clone()],
-        Request::DirectRead(read) => vec![read.key.clone()],
+        Request::DirectRead(read) => read.keys.iter().map(|asked| asked.key.clone()).collect(),
         Request::Write(write) => vec![write.key.clone()],
         Request::Insert(insert) => insert.entries.iter().map(|entry| entry.0.clone()).collect(),
         _ => Vec::new(),

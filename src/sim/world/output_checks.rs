@@ -6,6 +6,7 @@ use starling_check::invariants::{Invariant, Violation};
 use starling_core::id::RequestId;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::time::{Moment, Now};
+use starling_core::wire::client::{Answer, DirectRead, DirectReply, Request};
 use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_core::wire::{insert::InsertMessage, ring::RingMessage::*};
 use starling_protocol::output::{Destination, Output};
@@ -16,6 +17,17 @@ use crate::host::Host;
 use crate::invariants::{durable_outputs::*, preconditions::Preconditions, replica_replies::ReplicaReplies};
 use crate::observer::{Observer, Origin};
 use crate::trace::{key_of, key_of_request};
+
+/// Splits a direct read into one request and response for each key whose state the reply has.
+fn split_vector(ask: &Request, answer: &Answer) -> Option<Vec<(Request, Answer)>> {
+    let (Request::DirectRead(read), Answer::Direct(Some(reply))) = (ask, answer) else { return None };
+    let held = read.keys.iter().zip(&reply.keys).filter(|(_, state)| state.is_ok());
+    let parts = held.map(|(key, state)| {
+        let reply = DirectReply { keys: vec![state.clone()], ..*reply };
+        (Request::DirectRead(DirectRead { keys: vec![key.clone()], ..*read }), Answer::Direct(Some(reply)))
+    });
+    (read.keys.len() == reply.keys.len()).then(|| parts.collect())
+}
 
 /// The state of these checkers for one process.
 #[derive(Default)]
@@ -98,13 +110,20 @@ impl OutputChecks {
             && let Input::Client { request: ask, .. } | Input::Peer { message: Forward { ask, .. }, .. } =
                 &input
         {
-            key = key_of_request(ask).cloned();
-            is_early |=
-                key.as_ref().is_some_and(|key| is_early_answer(node.id(), disk, observer, key, answer));
-            unmet = self
-                .preconditions
-                .check_answer(node, since, ask, answer)
-                .or_else(|| ReplicaReplies::check_answer(node, disk, ask, answer));
+            let parts = split_vector(ask, answer);
+            let whole = parts.is_none().then_some((ask, answer));
+            for (ask, answer) in parts.iter().flatten().map(|(ask, answer)| (ask, answer)).chain(whole) {
+                key = key_of_request(ask).cloned();
+                is_early |=
+                    key.as_ref().is_some_and(|key| is_early_answer(node.id(), disk, observer, key, answer));
+                unmet = self
+                    .preconditions
+                    .check_answer(node, since, ask, answer)
+                    .or_else(|| ReplicaReplies::check_answer(node, disk, ask, answer));
+                if is_early || unmet.is_some() {
+                    break;
+                }
+            }
         }
         // If the input has changed the ring, the output may date from before that.
         let unmet = unmet.filter(|_| self.digest == node.ring_view().map(RingView::digest));

@@ -116,6 +116,8 @@ pub struct ScenarioOptions {
     pub once: Option<String>,
     /// The nodes for a direct read.
     pub from: Vec<String>,
+    /// Another key in the same direct read.
+    pub beside: Option<String>,
 }
 
 /// Which context a write in a scenario carries.

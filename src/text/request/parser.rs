@@ -185,6 +185,7 @@ impl<'a> Parser<'a> {
                 return Err("`with` needs a space instead of =, as in: with alice's context".to_owned());
             }
             ("from", _) if is_scenario => options.scenario.from = self.nodes(value)?,
+            ("beside", Some(key)) if is_scenario => options.scenario.beside = Some(key.to_string()),
             _ => {
                 let value = value.or_else(|| value_follows.then(|| self.next()).flatten());
                 let value = value.map(|value| self.with_unit(name, value));

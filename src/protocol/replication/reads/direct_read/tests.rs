@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::RecordHash;
 use starling_core::consensus::Ballot;
-use starling_core::id::{Actor, GcEpoch, NodeId};
+use starling_core::id::{Actor, GcEpoch};
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::client::{Request, Write};
 use starling_core::wire::direct_read::agreed;
@@ -11,23 +11,75 @@ use starling_core::wire::direct_read::agreed;
 use super::*;
 use crate::replication::harness::*;
 
-fn ask(harness: &mut Harness, key: Bytes, wants_values: bool) -> Vec<Output> {
-    let mut out = harness
-        .with_env(|_, env| on_request(SessionId(1), 7, DirectRead { key, wants_values, atomic: false }, env));
+fn ask_for(harness: &mut Harness, read: DirectRead) -> Vec<Output> {
+    let mut out = harness.with_env(|_, env| on_request(SessionId(1), 7, read, env));
     out.extend(harness.run_disk());
     out
 }
 
-/// The reply among these outputs; `None` if the node declined.
-fn reply_in(out: Vec<Output>) -> Option<DirectReply> {
-    match &out[..] {
-        [Output::Respond { id: 7, answer: Answer::Direct(reply), .. }] => reply.clone(),
+fn ask(harness: &mut Harness, key: Bytes, wants_values: bool) -> Vec<Output> {
+    ask_for(harness, DirectRead::new([key], wants_values, false))
+}
+
+/// The reply among these outputs; `None` if the node declined the whole request.
+fn vector_in(out: &[Output]) -> Option<&DirectReply> {
+    match out {
+        [Output::Respond { id: 7, answer: Answer::Direct(reply), .. }] => reply.as_ref(),
         _ => panic!("{out:?}"),
     }
 }
 
-fn reply_of(mut harness: Harness) -> Option<DirectReply> {
+/// The state of the only key; `None` if the node declined it.
+fn reply_in(out: Vec<Output>) -> Option<Held> {
+    let [state] = &vector_in(&out)?.keys[..] else { panic!("{out:?}") };
+    assert_ne!(*state, Err(Skipped::Later));
+    state.clone().ok()
+}
+
+fn reply_of(mut harness: Harness) -> Option<Held> {
     reply_in(ask(&mut harness, key(), true))
+}
+
+/// Why each key was skipped, if it was.
+fn skipped(harness: &mut Harness, read: DirectRead) -> Vec<Option<Skipped>> {
+    let out = ask_for(harness, read);
+    assert!(harness.with_env(|_, env| assert!(env.reads.vectors.is_empty())).is_empty());
+    vector_in(&out).unwrap().keys.iter().map(|state| state.clone().err()).collect()
+}
+
+#[test]
+fn each_key_of_a_vector_has_its_own_result_and_none_waits() {
+    let mut harness = Harness::new();
+    harness.send_request(Request::Write(put("not synced")));
+    harness.run_disk();
+    harness.records.insert("plain".into(), written(5, Some("v1")));
+    harness.records.insert("large".into(), written(5, Some("v".repeat(LARGE_BYTES).leak())));
+    harness.corrupt_keys.push("corrupt".into());
+    let others = ["plain", "large", "absent", "corrupt", "", "forbidden"].map(Bytes::from);
+    let mut read = DirectRead::new([key()].into_iter().chain(others), true, false);
+    read.skip(Skipped::Declined, |key| key == "forbidden");
+    let (later, declined) = (Some(Skipped::Later), Some(Skipped::Declined));
+    assert_eq!(skipped(&mut harness, read), [later, None, later, None, declined, declined, declined]);
+    assert!(reply_in(ask(&mut harness, "large".into(), true)).is_some());
+}
+
+#[test]
+fn vector_is_limited_in_keys_and_its_reply_in_bytes() {
+    let mut harness = Harness::new();
+    harness.records.insert(key(), written(5, Some("v".repeat(30_000).leak())));
+    let read = |keys| DirectRead::new(vec![key(); keys], true, false);
+    assert_eq!(skipped(&mut harness, read(5)), [None, None, None, None, Some(Skipped::Later)]);
+    let out = ask_for(&mut harness, read(KEYS_MAX + 1));
+    assert!(matches!(out[..], [Output::Respond { answer: Answer::Refused(_), .. }]), "{out:?}");
+}
+
+#[test]
+fn only_a_reason_that_holds_for_other_keys_too_declines_the_whole_request() {
+    let mut harness = Harness::new();
+    harness.corrupt_keys.push(key());
+    assert!(vector_in(&ask(&mut harness, key(), true)).is_some());
+    harness.make_unreadable(false);
+    assert!(vector_in(&ask(&mut harness, key(), true)).is_none());
 }
 
 #[test]
@@ -35,21 +87,14 @@ fn replica_sends_the_hash_and_on_request_the_values() {
     let (mut harness, record) = (Harness::new(), written(5, Some("v1")));
     assert_eq!(reply_in(ask(&mut harness, key(), false)).unwrap().hash, RecordHash::ABSENT);
     harness.records.insert(key(), record.clone());
-    let of_hash = DirectReply {
-        node: OWN,
-        digest: harness.digest(),
-        majority: 2,
-        hash: record.hash(&key()),
-        shown: None,
-        time: None,
-    };
+    let of_hash = Held { digest: harness.digest(), majority: 2, hash: record.hash(&key()), shown: None };
     assert_eq!(reply_in(ask(&mut harness, key(), false)), Some(of_hash.clone()));
     let shown = Shown {
         values: record.siblings().to_vec(),
         context: Some(harness.context(&record)),
         ..Shown::default()
     };
-    assert_eq!(reply_of(harness), Some(DirectReply { shown: Some(shown), ..of_hash }));
+    assert_eq!(reply_of(harness), Some(Held { shown: Some(shown), ..of_hash }));
 }
 
 /// A harness with a direct read that is waiting for the record to become durable.
@@ -61,7 +106,7 @@ fn waiting_for_sync(write: Write) -> Harness {
     harness
 }
 
-fn reply_after_sync(mut harness: Harness) -> Option<DirectReply> {
+fn reply_after_sync(mut harness: Harness) -> Option<Held> {
     let mut out = harness.sync_disk();
     out.retain(|output| matches!(output, Output::Respond { id: 7, .. }));
     reply_in(out)
@@ -110,27 +155,18 @@ fn node_declines_if_its_reply_could_not_count_towards_a_quorum() {
 #[test]
 fn client_accepts_a_majority_with_the_same_record_and_digest() {
     let values = written(5, Some("v1")).siblings().to_vec();
-    let of_hash = DirectReply {
-        node: B,
-        digest: SlotDigest(1),
-        majority: 2,
-        hash: RecordHash(2),
-        shown: None,
-        time: None,
-    };
+    let of_hash = Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(2), shown: None };
     let shown = Some(Shown { values: values.clone(), ..Shown::default() });
-    let of_values = DirectReply { node: C, shown, ..of_hash.clone() };
-    let of = |replies: &[Option<DirectReply>]| agreed(replies.iter().cloned().map(Answer::Direct));
-    let beside = |other: DirectReply| of(&[Some(other), Some(of_values.clone())]);
-    let answer = beside(of_hash.clone()).unwrap();
+    let of_values = Held { shown, ..of_hash.clone() };
+    let beside = |node, other: Held| agreed([(node, None, other), (C, None, of_values.clone())]);
+    let answer = beside(B, of_hash.clone()).unwrap();
     assert_eq!((answer.values, answer.replies), (values, vec![B, C]));
-    assert_eq!(beside(DirectReply { hash: RecordHash(3), ..of_hash.clone() }), None);
-    assert_eq!(beside(DirectReply { digest: SlotDigest(3), ..of_hash.clone() }), None);
-    assert_eq!(beside(DirectReply { node: C, ..of_hash.clone() }), None);
-    assert_eq!(of(&[Some(of_values.clone())]), None);
-    assert_eq!(of(&[Some(of_values.clone()), None]), None);
-    assert_eq!(of(&[Some(of_hash.clone()), Some(DirectReply { node: NodeId(4), ..of_hash.clone() })]), None);
-    assert_eq!(of(&[of_hash, of_values].map(|reply| Some(DirectReply { majority: 3, ..reply }))), None);
+    assert_eq!(beside(B, Held { hash: RecordHash(3), ..of_hash.clone() }), None);
+    assert_eq!(beside(B, Held { digest: SlotDigest(3), ..of_hash.clone() }), None);
+    assert_eq!(beside(C, of_hash.clone()), None);
+    assert_eq!(agreed([(C, None, of_values.clone())]), None);
+    assert_eq!(agreed([B, C].map(|node| (node, None, of_hash.clone()))), None);
+    assert_eq!(agreed([B, C].map(|node| (node, None, Held { majority: 3, ..of_values.clone() }))), None);
 }
 
 #[test]
@@ -140,11 +176,12 @@ fn atomic_read_reports_the_log_position_once_and_shows_no_unsettled_register() {
     record.merge(&Record::promise(Ballot { round: 9, actor: Actor(1) }, GcEpoch::default()));
     harness.records.insert(key(), record);
     for reports in [2, 0] {
-        let read = DirectRead { key: key(), wants_values: true, atomic: true };
+        let read = DirectRead::new([key()], true, true);
         harness.with_env(|_, env| on_request(SessionId(1), 7, read, env));
         let mut out = harness.run_disk();
-        let reply = reply_in(out.split_off(reports)).unwrap();
-        assert_eq!((reply.shown, reply.time), (None, Some(WALL)));
+        let response = out.split_off(reports);
+        assert_eq!(vector_in(&response).unwrap().time, Some(WALL));
+        assert_eq!(reply_in(response).unwrap().shown, None);
         assert!(
             out.iter()
                 .all(|output| matches!(output, Output::Send { message: PeerMessage::Stored { .. }, .. }))
@@ -155,17 +192,10 @@ fn atomic_read_reports_the_log_position_once_and_shows_no_unsettled_register() {
 #[test]
 fn value_that_has_expired_for_either_replica_needs_a_coordinator() {
     let shown = Some(Shown { expires: Some(WallTime(10)), ..Shown::default() });
-    let behind = DirectReply {
-        node: B,
-        digest: SlotDigest(1),
-        majority: 2,
-        hash: RecordHash(2),
-        shown,
-        time: Some(WallTime(1)),
-    };
+    let behind = Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(2), shown };
     let is_agreed = |time| {
-        let other = DirectReply { node: C, shown: None, time: Some(WallTime(time)), ..behind.clone() };
-        agreed([behind.clone(), other].map(|reply| Answer::Direct(Some(reply)))).is_some()
+        let other = Held { shown: None, ..behind.clone() };
+        agreed([(B, Some(WallTime(1)), behind.clone()), (C, Some(WallTime(time)), other)]).is_some()
     };
     assert!(is_agreed(9) && !is_agreed(10));
 }
