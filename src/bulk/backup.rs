@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use futures_lite::stream;
 use starling_client::Client;
 use starling_text as text;
 
@@ -22,7 +23,7 @@ use self::directory::{Chain, Directory};
 use self::file::{FORMAT, REMEDY, Reader, Record, Writer};
 pub use self::file::{Header, Summary};
 pub use self::restore::{RestoreOptions, Restored, Verdict};
-use crate::batches::{Batches, KEYS_MAX, sized};
+use crate::batches::KEYS_MAX;
 use crate::files;
 use crate::leases::is_marked;
 use crate::{Error, Progress};
@@ -202,11 +203,10 @@ impl BackupOptions {
         let failed = |error| NotWritten::Disk(path.to_owned(), error);
         let mut writer = Writer::create(path, header).map_err(failed)?;
         let mut comparison = Comparison::new(client, &self.prefix, self.patience, base);
-        let (mut batches, mut keys) = (Batches::new(client), 0);
+        let mut keys = 0;
         while let Some(pairs) = comparison.next_batch(KEYS_MAX)? {
-            for (pair, reading) in
-                batches.results(&pairs, |pair| sized(client.get(&pair.key).deadline(self.patience)))
-            {
+            let get = client.get_many(pairs.iter().map(|pair| &pair.key)).deadline(self.patience);
+            for (pair, reading) in pairs.iter().zip(stream::block_on(get.stream())) {
                 let unread = |error| {
                     format!("no backup was made: cannot read key {}: {error}", text::shown(&pair.key, false))
                 };

@@ -7,14 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::block_on;
+use futures_lite::stream::block_on;
 use memchr::memrchr;
 use serde::{Deserialize, Serialize};
-use starling_client::{Client, KeyPage, ReadError, Reading};
+use starling_client::{Client, List, ReadError, Reading};
 use starling_text::map::FieldJson;
 use starling_text::{self as text, Text, to_line};
 
-use crate::batches::{Batches, sized};
 use crate::leases::is_marked;
 use crate::{Error, NAMED_KEYS_MAX, Progress, files};
 
@@ -50,6 +49,9 @@ struct KeyJson {
 
 /// The chunk size for reading the file backwards to find its last line.
 const TAIL_BYTES: u64 = 1 << 20;
+
+/// Progress is reported once per this many keys.
+const PROGRESS_KEYS: usize = 1_000;
 
 /// Opens or creates the partial file, which only its owner may read.
 fn open(partial: &Path, truncate: bool) -> io::Result<File> {
@@ -131,18 +133,16 @@ pub struct Summary {
 impl Exporter<'_> {
     /// Whether any key of the export matches. Reads no values.
     pub fn has_key(&self, matches: impl Fn(&Bytes) -> bool) -> Result<bool, Error> {
-        let (mut after, mut count) = (self.after.clone(), 0);
-        loop {
-            let page = self
-                .page(after.as_ref())
-                .map_err(|error| Error::Failed(format!("cannot list the keys: {error}")))?;
-            let is_found = page.keys.iter().any(&matches);
-            if is_found || page.next.is_none() {
-                return Ok(is_found);
+        for (key, count) in block_on(self.list(self.after.as_ref()).keys()).zip(1..) {
+            let key = key.map_err(|error| Error::Failed(format!("cannot list the keys: {error}")))?;
+            if (self.filter)(&key) && matches(&key) {
+                return Ok(true);
             }
-            (after, count) = (page.next, count + page.keys.len());
-            self.progress.status(format!("{count} keys listed"));
+            if count % PROGRESS_KEYS == 0 {
+                self.progress.status(format!("{count} keys listed"));
+            }
         }
+        Ok(false)
     }
 
     /// Exports to `PATH.partial`, and renames that file to `PATH` when it is complete. With `resume`,
@@ -184,54 +184,41 @@ impl Exporter<'_> {
         mut after: Option<Bytes>,
         advice: impl Fn(Option<&Bytes>) -> String,
     ) -> Result<Summary, Error> {
-        let (client, Summary { mut keys, mut conflicts, mut leases, mut skipped }) =
-            (self.client, Summary::default());
+        let Summary { mut keys, mut conflicts, mut leases, mut skipped } = Summary::default();
         let stopped = |error: ReadError, keys: u64, last: Option<&Bytes>| {
             Error::Failed(format!("the export failed after {keys} keys: {error}.{}", advice(last)))
         };
         let unwritten = |error| Error::Failed(format!("cannot write the export: {error}"));
-        let mut batches = Batches::new(client);
-        loop {
-            let page = self.page(after.as_ref()).map_err(|error| stopped(error, keys, after.as_ref()))?;
-            for (key, reading) in
-                batches.results(&page.keys, |key| sized(client.get(key).wait_for_owners(self.patience)))
-            {
-                let reading = reading.map_err(|error| stopped(error, keys, after.as_ref()))?;
-                after = Some(key.clone());
-                if !reading.is_map() && reading.values().iter().all(|value| is_marked(value)) {
-                    leases += u64::from(!reading.is_absent());
+        for (count, reading) in block_on(self.list(after.as_ref()).values_where(self.filter)).enumerate() {
+            let reading = reading.map_err(|error| stopped(error, keys, after.as_ref()))?;
+            let key = after.insert(reading.key().clone());
+            if count % PROGRESS_KEYS == 0 {
+                self.progress.status(format!("{keys} keys"));
+            }
+            if !reading.is_map() && reading.values().iter().all(|value| is_marked(value)) {
+                leases += 1;
+                continue;
+            }
+            let record = match self.record(&reading) {
+                Ok(record) => record,
+                Err(why) => {
+                    skipped += 1;
+                    if skipped <= NAMED_KEYS_MAX {
+                        self.progress.note(&format!("skipped {}: {why}", text::shown(key, false)));
+                    }
                     continue;
                 }
-                let record = match self.record(&reading) {
-                    Ok(record) => record,
-                    Err(why) => {
-                        skipped += 1;
-                        if skipped <= NAMED_KEYS_MAX {
-                            self.progress.note(&format!("skipped {}: {why}", text::shown(key, false)));
-                        }
-                        continue;
-                    }
-                };
-                keys += 1;
-                conflicts += u64::from(has_siblings(&reading));
-                out.write_all(&record).map_err(unwritten)?;
-            }
-            self.progress.status(format!("{keys} keys"));
-            after = page.next;
-            if after.is_none() {
-                break;
-            }
+            };
+            keys += 1;
+            conflicts += u64::from(has_siblings(&reading));
+            out.write_all(&record).map_err(unwritten)?;
         }
         out.flush().map_err(unwritten)?;
         Ok(Summary { keys, conflicts, leases, skipped })
     }
 
-    fn page(&self, after: Option<&Bytes>) -> Result<KeyPage, ReadError> {
-        let list = self.client.list(self.prefix).deadline(self.patience);
-        let list = if let Some(after) = after { list.after(after) } else { list };
-        let mut page = block_on(list.into_future())?;
-        page.keys.retain(self.filter);
-        Ok(page)
+    fn list(&self, after: Option<&Bytes>) -> List {
+        after.into_iter().fold(self.client.list(self.prefix).deadline(self.patience), List::after)
     }
 
     /// Encodes a key, or says why the format cannot hold it.

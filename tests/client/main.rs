@@ -7,6 +7,7 @@ mod direct_reads;
 #[cfg(feature = "cli")]
 mod import;
 mod limits;
+mod listing_streams;
 #[cfg(feature = "server")]
 mod manual;
 mod outcomes;

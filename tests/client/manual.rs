@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::net::SocketAddr;
 
+use futures_lite::StreamExt;
 use starling::client::{Acquired, AtomicEntry, Condition, Credentials, Decided, Receipt};
 
 use super::real::{Running, start};
@@ -142,6 +143,14 @@ async fn list_orders(client: &Client) -> Result<Vec<Bytes>, Box<dyn Error>> {
     Ok(orders)
 }
 
+async fn print_orders(client: &Client) -> Done {
+    let mut orders = client.list("order:").values();
+    while let Some(order) = orders.try_next().await? {
+        println!("{:?}: {:?}", order.key(), order.values());
+    }
+    Ok(())
+}
+
 async fn delete_orders(client: &Client) -> Done {
     let deletion = client.delete_prefix("order:");
     println!("deleting {} orders", deletion.count().await?);
@@ -201,6 +210,7 @@ fn the_examples_of_the_manual_work() {
         let orders = (0..250).map(|order| client.put_blind(format!("order:{order}"), "new"));
         assert!(client.batch(orders).await.iter().all(Result::is_ok));
         assert_eq!(list_orders(&client).await.unwrap().len(), 250);
+        print_orders(&client).await.unwrap();
         delete_orders(&client).await.unwrap();
         assert!(list_orders(&client).await.unwrap().is_empty());
 

@@ -1,11 +1,11 @@
 //! A merge join of the keys in a backup with the keys in the cluster.
 
-use std::collections::VecDeque;
+use std::iter::Peekable;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::block_on;
-use starling_client::Client;
+use futures_lite::stream::{self, BlockOn, StreamExt};
+use starling_client::{Client, ReadError};
 
 use super::directory::Chain;
 use super::file::Record;
@@ -22,29 +22,17 @@ pub(super) struct Pair {
 
 /// Iterates in key order over all keys that are in the backup, in the cluster, or in both.
 pub(super) struct Comparison<'a> {
-    client: &'a Client,
     prefix: &'a str,
-    patience: Duration,
     chain: Option<Chain>,
     /// The next record of the backup.
     saved: Option<Record>,
-    /// Keys that have been listed from the cluster but not yet returned.
-    listed: VecDeque<Bytes>,
-    /// Where the listing resumes, or `None` once it is complete.
-    list_after: Option<Bytes>,
+    listed: Peekable<BlockOn<stream::Boxed<Result<Bytes, ReadError>>>>,
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn new(client: &'a Client, prefix: &'a str, patience: Duration, chain: Option<Chain>) -> Self {
-        Comparison {
-            client,
-            prefix,
-            patience,
-            chain,
-            saved: None,
-            listed: VecDeque::new(),
-            list_after: Some(Bytes::new()),
-        }
+    pub(super) fn new(client: &Client, prefix: &'a str, patience: Duration, chain: Option<Chain>) -> Self {
+        let listed = stream::block_on(client.list(prefix).deadline(patience).keys().boxed()).peekable();
+        Comparison { prefix, chain, saved: None, listed }
     }
 
     /// Returns the next batch of keys, or `None` when both sides are exhausted.
@@ -62,23 +50,18 @@ impl<'a> Comparison<'a> {
     }
 
     fn next(&mut self) -> Result<Option<Pair>, Error> {
-        while self.listed.is_empty()
-            && let Some(after) = &self.list_after
-        {
-            let list = self.client.list(self.prefix).after(after).deadline(self.patience);
-            let page = block_on(list.into_future())
-                .map_err(|error| Error::Failed(format!("cannot list keys: {}", error.problem())))?;
-            (self.listed, self.list_after) = (page.keys.into(), page.next);
-        }
+        let listed = self.listed.peek().map(Result::as_ref).transpose();
+        let listed =
+            listed.map_err(|error| Error::Failed(format!("cannot list keys: {}", error.problem())))?;
         while self.saved.is_none()
             && let Some(chain) = &mut self.chain
             && let Some(record) = chain.next()?
         {
             self.saved = record.key.starts_with(self.prefix.as_bytes()).then_some(record);
         }
-        let first = self.saved.iter().map(|record| &record.key).chain(self.listed.front()).min().cloned();
+        let first = self.saved.iter().map(|record| &record.key).chain(listed).min().cloned();
         Ok(first.map(|key| {
-            let is_listed = self.listed.pop_front_if(|listed| *listed == key).is_some();
+            let is_listed = self.listed.next_if(|listed| listed.as_ref() == Ok(&key)).is_some();
             Pair { saved: self.saved.take_if(|record| record.key == key), key, is_listed }
         }))
     }

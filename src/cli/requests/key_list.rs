@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::StreamExt;
 use serde::Serialize;
-use starling_bulk::batches::{BYTES_MAX, Batches, sized, value_bytes};
+use starling_bulk::batches::{BYTES_MAX, value_bytes};
 use starling_client::{Client, ReadError};
 use starling_core::wire::client::{Problem, ReadAnswer};
 use starling_http::json::ErrorJson;
@@ -58,52 +59,43 @@ impl KeyList {
     ) -> Result<KeyList, Problem> {
         let options = &operation.options;
         let problem = |(ReadError::Unavailable(problem) | ReadError::Refused(problem))| problem;
-        let list = |after: Option<&Bytes>| {
-            let mut list = client.list(&operation.key).r(options.r).wait_for_owners(wait_for_owners);
-            if options.reverse {
-                list = list.reverse();
-            }
-            if let Some(from) = &options.from {
-                list = list.from(from);
-            }
-            if let Some(to) = &options.to {
-                list = list.to(to);
-            }
-            if let Some(limit) = options.limit {
-                list = list.limit(limit);
-            }
-            if let Some(deadline) = options.deadline {
-                list = list.deadline(deadline);
-            }
-            if let Some(after) = after {
-                list = list.after(after);
-            }
-            list
-        };
-        let mut page = list(options.after.as_ref()).await.map_err(problem)?;
+        let mut list = client.list(&operation.key).r(options.r).wait_for_owners(wait_for_owners);
+        if options.reverse {
+            list = list.reverse();
+        }
+        if let Some(from) = &options.from {
+            list = list.from(from);
+        }
+        if let Some(to) = &options.to {
+            list = list.to(to);
+        }
+        if let Some(limit) = options.limit {
+            list = list.limit(limit);
+        }
+        if let Some(deadline) = options.deadline {
+            list = list.deadline(deadline);
+        }
+        if let Some(after) = &options.after {
+            list = list.after(after);
+        }
         if options.count {
-            let mut count = page.keys.len() as u64;
-            while let Some(next) = page.next {
-                page = list(Some(&next)).await.map_err(problem)?;
-                count += page.keys.len() as u64;
-            }
+            let count = list.keys().try_fold(0, |count, _| Ok(count + 1)).await.map_err(problem)?;
             return Ok(KeyList { count: Some(count), ..KeyList::default() });
         }
+        let mut page = list.await.map_err(problem)?;
         if !options.values {
             return Ok(KeyList { keys: page.keys, readings: None, count: None, next: page.next });
         }
-        let (mut batches, mut unread) = (Batches::new(client), &page.keys[..]);
+        let mut unread = client.get_many(&page.keys).r(options.r).wait_for_owners(wait_for_owners).stream();
         let (mut readings, mut bytes) = (Vec::new(), 0);
-        while !unread.is_empty() && bytes < BYTES_MAX {
-            let get = |key| sized(client.get(key).r(options.r).wait_for_owners(wait_for_owners));
-            for (_, reading) in batches.run(&mut unread, get).await {
-                let reading = reading.map_err(problem)?;
-                bytes += value_bytes(&reading);
-                readings.push(ReadAnswer::from(reading));
-            }
+        while bytes < BYTES_MAX
+            && let Some(reading) = unread.try_next().await.map_err(problem)?
+        {
+            bytes += value_bytes(&reading);
+            readings.push(ReadAnswer::from(reading));
         }
         // Large values end the page early.
-        if !unread.is_empty() {
+        if readings.len() < page.keys.len() {
             page.keys.truncate(readings.len());
             page.next = page.keys.last().cloned();
         }

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::{Stream, StreamExt, stream};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, ListKeys, ListedKeys, Problem, Request};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
 use super::batch;
 use super::get::Get;
+use super::get_many::GetMany;
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
@@ -20,6 +22,7 @@ use crate::error::ReadError;
 use crate::operation::query::Query;
 use crate::operation::{self, Policy, Target};
 use crate::options::CommonOptions;
+use crate::results::reading::Reading;
 
 /// The page size unless [`List::limit`] overrides it.
 const LIMIT_DEFAULT: usize = 1_000;
@@ -27,8 +30,8 @@ const LIMIT_DEFAULT: usize = 1_000;
 /// A page asks for no more keys once it holds this many bytes of them.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// A request for one page of keys. Set any options, then await it. Created by
-/// [`Client::list`](crate::Client::list).
+/// A listing. Set any options, then await it for one page, or stream all its [`keys`](List::keys) or
+/// [`values`](List::values). Created by [`Client::list`](crate::Client::list).
 #[derive(Clone)]
 #[must_use = "a listing does nothing until it is awaited"]
 pub struct List {
@@ -137,6 +140,62 @@ impl List {
     pub fn wait_for_owners(mut self, at_most: Duration) -> List {
         self.options.wait_for_owners = at_most;
         self
+    }
+
+    /// Returns all keys, and fetches each page when the previous one is used up. The [limit](List::limit) and the
+    /// [deadline](List::deadline) apply to each page. The stream ends after an error.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use futures_lite::StreamExt;
+    ///
+    /// let mut keys = client.list("cart:").keys();
+    /// while let Some(key) = keys.try_next().await? {
+    ///     println!("{}", String::from_utf8_lossy(&key));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn keys(self) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + Unpin {
+        self.expand_pages(|keys| stream::iter(keys).map(Ok))
+    }
+
+    /// Like [`keys`](List::keys), but also reads each key, as [`GetMany::stream`] does. It leaves out keys that have been
+    /// deleted since they were listed. The consistency level and the deadline also apply to each read.
+    pub fn values(self) -> impl Stream<Item = Result<Reading, ReadError>> + Send + Unpin {
+        self.values_where(|_| true)
+    }
+
+    /// Like [`values`](List::values), but reads only the keys for which `is_wanted` returns true.
+    pub fn values_where(
+        self,
+        is_wanted: impl Fn(&Bytes) -> bool,
+    ) -> impl Stream<Item = Result<Reading, ReadError>> + Unpin {
+        let (cluster, r, options) = (Arc::clone(&self.cluster), self.r, self.options);
+        self.expand_pages(move |mut keys| {
+            keys.retain(&is_wanted);
+            let get = GetMany::new(Arc::clone(&cluster), keys).r(r);
+            let readings = get.deadline(options.deadline).wait_for_owners(options.wait_for_owners).stream();
+            readings.filter(|reading| !reading.as_ref().is_ok_and(Reading::is_absent))
+        })
+    }
+
+    /// Chains the streams that `expand` returns for each page's keys, up to the first error.
+    fn expand_pages<T, S: Stream<Item = Result<T, ReadError>> + Unpin>(
+        self,
+        expand: impl Fn(Vec<Bytes>) -> S,
+    ) -> impl Stream<Item = Result<T, ReadError>> + Unpin {
+        let start = (expand(Vec::new()), Some(self), expand);
+        Box::pin(stream::try_unfold(start, |(mut items, mut rest, expand)| async move {
+            loop {
+                if let Some(item) = items.next().await {
+                    return Ok(Some((item?, (items, rest, expand))));
+                }
+                let Some(list) = rest else { return Ok(None) };
+                let KeyPage { keys, next } = list.clone().await?;
+                (items, rest) = (expand(keys), next.map(|last| List { after: vec![last], ..list }));
+            }
+        }))
     }
 
     pub(crate) async fn run(mut self) -> Result<KeyPage, ReadError> {
