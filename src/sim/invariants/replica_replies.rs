@@ -27,8 +27,9 @@ use crate::disk::Disk;
 /// The requests that one process has received.
 #[derive(Default)]
 pub(crate) struct ReplicaReplies {
-    /// The operations that this node has told a retry it has pinned.
-    pinned: BTreeSet<OperationId>,
+    /// The operations that this node has told a retry it has pinned, each with its key. The keys of a bulk write share
+    /// an operation id, but are pinned separately.
+    pinned: BTreeSet<(Bytes, OperationId)>,
     /// The reasons not to acknowledge each request, as of its first arrival.
     obstacles: BTreeMap<(NodeId, RequestId), Obstacles>,
     /// When the value of each write must expire, by its client's request.
@@ -61,8 +62,9 @@ impl ReplicaReplies {
                 if *purpose != Purpose::Copy =>
             {
                 let marked = record.operations().iter().map(|mark| mark.operation);
-                let unpinned = marked
-                    .filter(|operation| self.pinned.contains(operation) && !record.is_pinned(*operation));
+                let unpinned = marked.filter(|operation| {
+                    self.pinned.contains(&(key.clone(), *operation)) && !record.is_pinned(*operation)
+                });
                 let (key, is_rebuilding) =
                     (key.clone(), node.slots().status(Slot::of_key(key)) == Rebuilding);
                 // A coordinator that rereads its record sends it under the same id, and the acknowledgement may be for either.
@@ -96,11 +98,11 @@ impl ReplicaReplies {
         match (request, message) {
             (
                 Some(Input::Peer {
-                    message: Fetch { attempt: Some(Repetition::Certain(operation)), .. },
+                    message: Fetch { key, attempt: Some(Repetition::Certain(operation)), .. },
                     ..
                 }),
                 Fetched { record: Some(record), .. },
-            ) if record.is_pinned(*operation) => _ = self.pinned.insert(*operation),
+            ) if record.is_pinned(*operation) => _ = self.pinned.insert((key.clone(), *operation)),
             (_, Stored { request, .. }) => {
                 let Obstacles { key, is_rebuilding, unpinned } = self.obstacles.get(&(to, *request))?;
                 if *is_rebuilding && node.slots().status(Slot::of_key(key)) == Rebuilding {
