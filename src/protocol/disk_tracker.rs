@@ -63,6 +63,7 @@ pub enum DiskPurpose {
         number: u64,
         /// The record's index in its message.
         place: usize,
+        sent: Record,
     },
     /// A coordinator, which may be this node, is listing keys. `gaps` were unreadable when the read began.
     ListKeys { from: NodeId, request: RequestId, digest: SlotDigest, gaps: SlotSet },

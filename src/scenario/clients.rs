@@ -165,8 +165,8 @@ impl Clients {
         let key = client_request.operation.key().map(|key_name| self.key(key_name)).unwrap_or_default();
         let is_unchecked = self.unchecked.contains(&key);
         let request = match &client_request.operation {
-            ClientOperation::Put { key: key_name, w, sloppy, context, condition, .. }
-            | ClientOperation::Delete { key: key_name, w, sloppy, context, condition } => {
+            ClientOperation::Put { key: key_name, is_bulk, w, sloppy, context, condition, .. }
+            | ClientOperation::Delete { key: key_name, is_bulk, w, sloppy, context, condition } => {
                 let held = || self.held(client_request.client.as_deref(), context, key_name);
                 sent = if condition.is_none() && !client_request.reads_first { held() } else { None };
                 let (value, size, ttl) = match &client_request.operation {
@@ -193,12 +193,13 @@ impl Clients {
                     true => value.clone().into(),
                     false => id.to_labelled_value(value, size),
                 });
-                match (&client_request.operation, value) {
-                    (ClientOperation::Put { is_bulk: true, .. }, Some(value)) => {
-                        self.history.inserts.extend(index);
-                        TargetOperation::Insert { key, value, w: *w }
+                match is_bulk {
+                    true => {
+                        self.history.inserts.extend(index.filter(|_| sent.is_none()));
+                        let mutation = Mutation::plain(value, sent.as_ref().map(|held| held.token.clone()));
+                        TargetOperation::Insert { key, mutation, w: *w }
                     }
-                    (_, value) => {
+                    false => {
                         let mutation = match condition {
                             Some(condition) => Mutation::conditional(value, condition.clone()),
                             None => Mutation::plain(value, sent.as_ref().map(|held| held.token.clone())),

@@ -36,9 +36,9 @@ impl Requests {
             TargetOperation::AtomicUpdates { key, updates } => {
                 self.update(client, &client.atomic(key).deadline(deadline), updates).await
             }
-            TargetOperation::Insert { key, value, w } => {
-                Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await.0 })
-            }
+            TargetOperation::Insert { key, mutation, w } => Answer::Inserted(Inserted {
+                outcomes: client.write_in_bulk(&[(key, mutation)], w, deadline).await.0,
+            }),
             TargetOperation::Read { key, r, atomic } => {
                 let get = client.get(&key).coordinated().r(r).deadline(deadline);
                 get.atomic_if_set(atomic).await.map_or_else(unread, |reading| Answer::Read(reading.into()))

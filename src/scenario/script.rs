@@ -159,6 +159,8 @@ pub enum ClientOperation {
     },
     Delete {
         key: String,
+        /// Whether to send a bulk insert.
+        is_bulk: bool,
         w: Level,
         /// Whether hints count towards `w`.
         sloppy: bool,

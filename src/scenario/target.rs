@@ -54,7 +54,7 @@ pub enum TargetOperation {
     /// The response is that of the last update, or of the first that fails.
     AtomicUpdates { key: Bytes, updates: AtomicUpdates },
     /// A bulk insert of one key.
-    Insert { key: Bytes, value: Bytes, w: Level },
+    Insert { key: Bytes, mutation: Mutation, w: Level },
     Read {
         key: Bytes,
         r: Level,

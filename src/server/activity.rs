@@ -65,7 +65,7 @@ impl RequestTracker {
             Request::Read(read) => (Some(read.key.clone()), 0),
             Request::Write(write) => (Some(write.key.clone()), write.mutation.value_bytes()),
             Request::Insert(insert) => {
-                (None, insert.entries.iter().map(|(key, value)| key.len() + value.len()).sum())
+                (None, insert.entries.iter().map(|(key, mutation)| key.len() + mutation.value_bytes()).sum())
             }
             _ => (None, 0),
         };

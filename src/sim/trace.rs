@@ -342,8 +342,10 @@ pub(super) fn show_request(request: &Request) -> String {
             format!("get {what}{} r={}{atomic}", show_key(&read.key), show_level(read.r))
         }
         Request::Insert(insert) => {
-            let entries =
-                insert.entries.iter().map(|(key, value)| format!(" {} {},", show_key(key), show_key(value)));
+            let entries = insert.entries.iter().map(|(key, mutation)| {
+                let value = mutation.value().map_or("deleted".to_owned(), |value| show_key(value));
+                format!(" {} {value}{},", show_key(key), mutation.context().map_or("", |_| " with a context"))
+            });
             format!("insert{} w={}", String::from_iter(entries), show_level(insert.w))
         }
         Request::DirectRead(read) => {

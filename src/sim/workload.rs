@@ -131,6 +131,8 @@ impl Workload {
         }
         if profile.inserter {
             self.start_anywhere(hosts, inserts::run);
+            let profile = profile.clone();
+            self.start_anywhere(hosts, move |sim| inserts::run_replacing(sim, profile));
         }
         if profile.direct_reader {
             self.start_anywhere(hosts, direct_reads::run);

@@ -11,7 +11,7 @@ fn insert_with_an_unknown_outcome_is_retried_as_the_same_operation() {
     let store = ScriptedStore::default();
     let cluster = Cluster::start(3, move |_, frame| {
         let Request::Insert(insert) = &frame.request else { return Reaction::Answer(store.answer(frame)) };
-        let outcome = |(key, _): &(Bytes, Bytes)| match &key[..] {
+        let outcome = |(key, _): &(Bytes, _)| match &key[..] {
             b"unknown" => Insertion::Unknown,
             b"refused" => Insertion::NotApplied,
             _ => Insertion::Committed(dot(1)),

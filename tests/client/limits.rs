@@ -49,6 +49,7 @@ fn prefix_deletion_within_a_time_limit_says_where_to_continue() {
             Reaction::Answer(Answer::Keys(ListedKeys { keys, undecided: vec![], through: None }))
         }
         Request::Write(_) => Reaction::Later(SHORT, committed(1)),
+        Request::Insert(_) => Reaction::Answer(refused(Code::BadRequest, "no bulk writes")),
         _ => Reaction::Answer(value("v")),
     });
     let client = cluster.dialled_client(cluster.options());

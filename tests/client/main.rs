@@ -11,6 +11,7 @@ mod listing_streams;
 #[cfg(feature = "server")]
 mod manual;
 mod outcomes;
+mod prefix_deletion;
 mod public_api;
 mod reading;
 #[cfg(feature = "server")]

@@ -160,7 +160,7 @@ impl RestoreOptions {
             done += added;
             progress.status(format!("{done} of {all} keys"));
             for ((pair, _), result) in batches
-                .results(&rest, |&(pair, inserted)| self.read_and_restore(client, header, pair, inserted))
+                .results(&rest, |(pair, inserted)| self.read_and_restore(client, header, pair, inserted))
             {
                 let key = || text::shown(&pair.key, false);
                 let (verdict, note) = match result {
@@ -195,15 +195,22 @@ impl RestoreOptions {
         client: &Client,
         header: &Header,
         pair: &Pair,
-        inserted: Inserted,
+        inserted: &Inserted,
     ) -> (Result<Verdict, Problem>, usize) {
         let attempt = async |inserted| match sized(client.get(&pair.key).deadline(self.patience)).await {
             (Ok(reading), size) => (self.restore_key(client, header, pair, inserted, &reading).await, size),
             (Err(error), size) => (Err(error.problem().clone()), size),
         };
-        match attempt(inserted).await {
-            (Err(problem), _) if problem.code == Code::OperationExpired && inserted != Inserted::No => {
-                attempt(Inserted::No).await
+        let first = match inserted {
+            Inserted::MaybeReplaced(operation, context, value) => {
+                let put = client.put_with(context, value.clone()).repeating(*operation);
+                (siblings::write(put.deadline(self.patience)).await.map(|()| Verdict::Added), 0)
+            }
+            _ => attempt(inserted).await,
+        };
+        match first {
+            (Err(problem), _) if problem.code == Code::OperationExpired && *inserted != Inserted::No => {
+                attempt(&Inserted::No).await
             }
             result => result,
         }
@@ -214,7 +221,7 @@ impl RestoreOptions {
         client: &Client,
         header: &Header,
         pair: &Pair,
-        inserted: Inserted,
+        inserted: &Inserted,
         reading: &Reading,
     ) -> Result<Verdict, Problem> {
         let mut saved = pair.saved.clone().map_or_else(Vec::new, |record| record.values);
@@ -229,7 +236,7 @@ impl RestoreOptions {
             // Even if the read has found the inserted value, a majority may not have it yet.
             (Verdict::Added | Verdict::Equal, Inserted::Maybe(operation), [item]) => (
                 Verdict::Added,
-                Some(client.put_with(reading.context(), item.value.clone()).repeating(operation)),
+                Some(client.put_with(reading.context(), item.value.clone()).repeating(*operation)),
             ),
             (verdict, ..) => (verdict, None),
         };

@@ -1,22 +1,38 @@
-//! Deletes every key with a prefix: lists a page of keys, deletes them concurrently, and repeats.
+//! Deletes every key with a prefix: lists a page of keys, reads them, deletes them in bulk, and repeats.
+//!
+//! Each delete has the context of its key's read, so it removes no later write. Keys that a bulk write does not commit get
+//! a delete of their own.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::{StreamExt, future};
+use starling_core::causality::OperationId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Level, Problem};
+use starling_core::wire::client::{Code, Level, Mutation, Problem, Reason};
+use starling_core::wire::insert::Insertion;
 use thiserror::Error;
 
+use super::get_many::GetMany;
 use super::list::KeyPage;
 use crate::client::Client;
 use crate::client::bytes_of;
 use crate::error::WriteError;
+use crate::results::context::Context;
 
 /// Keys per listing request.
 const PAGE_KEYS: u64 = 1_000;
+
+/// Keys per bulk write.
+const BULK_KEYS: usize = 256;
+
+/// A deletion with an overall time limit starts with this many keys, and doubles that for each further group. A group
+/// then takes about as long as all before it, so one that starts in the first half of the time can finish.
+const FIRST_GROUP_KEYS: usize = 16;
 
 /// A prefix deletion. Set any options, then await it. Created by [`Client::delete_prefix`].
 #[derive(Clone, Debug)]
@@ -62,11 +78,11 @@ pub struct DeletePrefixError {
     pub problem: Problem,
 }
 
-/// The outcome for one listed key.
-enum KeyOutcome {
-    Deleted,
-    Lease,
-    AlreadyAbsent,
+/// A key that has been read, and is to be deleted.
+struct Doomed {
+    context: Context,
+    /// Set if a bulk write may have deleted the key. Its own delete must then be a retry of that operation.
+    repeats: Option<OperationId>,
 }
 
 impl Client {
@@ -75,7 +91,7 @@ impl Client {
     /// lease. Leases are recognised by their shape, so any expiring value that ends in a space and 16 hex digits is
     /// kept too; remove such a key with [`delete`](Client::delete).
     ///
-    /// The keys are deleted one by one, not atomically. A key that is written during the deletion may survive
+    /// The deletion is not atomic. It reads each key first, and a value that is written after that read survives
     /// it. An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
     ///
     /// ```no_run
@@ -176,12 +192,18 @@ impl DeletePrefix {
     async fn run(self) -> Result<PrefixDeletion, DeletePrefixError> {
         let mut done = PrefixDeletion { next: Some(self.after.clone()), ..PrefixDeletion::default() };
         let mut left = self.limit;
+        let mut group_keys = if self.ends_at == Moment::NEVER { usize::MAX } else { FIRST_GROUP_KEYS };
         while let Some(after) = done.next.as_ref().filter(|_| left > 0) {
             let page = self.page(after, left).await;
             let page =
                 page.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
             left = left.saturating_sub(page.keys.len() as u64);
-            let handled = self.delete_keys(&page.keys, &mut done).await?;
+            let mut handled = 0;
+            while handled < page.keys.len() && (handled == 0 || !self.is_late()) {
+                let group = &page.keys[handled..][..group_keys.min(page.keys.len() - handled)];
+                self.delete_keys(group, &mut done).await?;
+                (handled, group_keys) = (handled + group.len(), group_keys.saturating_add(group.len()));
+            }
             done.next =
                 if handled < page.keys.len() { Some(page.keys[handled - 1].clone()) } else { page.next };
             if self.is_late() {
@@ -191,50 +213,98 @@ impl DeletePrefix {
         Ok(done)
     }
 
-    /// Returns how many of the first keys it has handled: all, unless time is short.
-    async fn delete_keys(
-        &self,
-        keys: &[Bytes],
-        done: &mut PrefixDeletion,
-    ) -> Result<usize, DeletePrefixError> {
-        // Start no more deletes after a failure, since each could wait out its whole deadline.
-        let has_failed = &AtomicBool::new(false);
-        let deletes = keys.iter().cloned().enumerate().map(|(place, key)| async move {
-            if has_failed.load(Ordering::Relaxed) || (place > 0 && self.is_late()) {
-                return None;
+    async fn delete_keys(&self, keys: &[Bytes], done: &mut PrefixDeletion) -> Result<(), DeletePrefixError> {
+        let cluster = &self.client.cluster;
+        let timeout = async {
+            match self.ends_at {
+                Moment::NEVER => future::pending().await,
+                at => cluster.platform.sleep_until(at).await,
             }
-            Some(self.delete_key(key).await.inspect_err(|_| has_failed.store(true, Ordering::Relaxed)))
-        });
-        let (mut first_problem, mut unknown, mut handled) = (None, 0, 0);
-        for result in self.client.batch(Vec::from_iter(deletes)).await.into_iter().flatten() {
-            handled += 1;
-            match result {
-                Ok(KeyOutcome::Deleted) => done.deleted += 1,
-                Ok(KeyOutcome::Lease) => done.leases_kept += 1,
-                Ok(KeyOutcome::AlreadyAbsent) => {}
-                Err(error) => {
-                    unknown += u64::from(matches!(error, WriteError::Unknown(_)));
-                    first_problem.get_or_insert_with(|| error.problem().clone());
+            Err(Problem::new(Code::Timeout, "timed out reading the keys"))
+        };
+        let read = future::or(self.read_keys(keys, done), timeout).await;
+        let (plain, mut rest) =
+            read.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
+
+        let w = self.w.at_least_majority(cluster.view().replicas_of(&keys[0]).len());
+        let writes =
+            plain.chunks(BULK_KEYS).map(|entries| self.client.write_in_bulk(entries, w, self.time_left()));
+        let written = self.client.batch(Vec::from_iter(writes)).await;
+        for (entries, (outcomes, operation)) in plain.chunks(BULK_KEYS).zip(written) {
+            for ((key, mutation), outcome) in entries.iter().zip(outcomes) {
+                let context = || Context::new(key.clone(), mutation.context().cloned());
+                match outcome {
+                    Insertion::Committed(_) => done.deleted += 1,
+                    Insertion::Unknown => rest.push(Doomed { context: context(), repeats: Some(operation) }),
+                    Insertion::NotApplied => rest.push(Doomed { context: context(), repeats: None }),
                 }
             }
         }
-        first_problem
-            .map_or(Ok(handled), |problem| Err(DeletePrefixError { deleted: done.deleted, unknown, problem }))
+        // An operation can be retried only for a limited time.
+        rest.sort_by_key(|key| key.repeats.is_none());
+        self.delete_singly(&rest, w, done).await
     }
 
-    async fn delete_key(&self, key: Bytes) -> Result<KeyOutcome, WriteError> {
-        let get = self.client.get(&key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners);
-        let reading =
-            get.await.map_err(|error| WriteError::NotApplied { problem: error.problem().clone() })?;
-        if reading.is_absent() {
-            return Ok(KeyOutcome::AlreadyAbsent);
+    /// Returns the deletes that a bulk write can carry, and the other keys to delete. Keeps no values.
+    async fn read_keys(
+        &self,
+        keys: &[Bytes],
+        done: &mut PrefixDeletion,
+    ) -> Result<(Vec<(Bytes, Mutation)>, Vec<Doomed>), Problem> {
+        let get = GetMany::new(Arc::clone(&self.client.cluster), keys.to_vec());
+        let mut readings = get.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).stream();
+        let (mut plain, mut others) = (Vec::new(), Vec::new());
+        while let Some(reading) = readings.try_next().await.map_err(|error| error.problem().clone())? {
+            match reading.bulk_entry(None) {
+                _ if reading.is_absent() => {}
+                _ if reading.may_be_held_lease() => done.leases_kept += 1,
+                Some(entry) => plain.push(entry),
+                None => others.push(Doomed { context: reading.context().clone(), repeats: None }),
+            }
         }
-        if reading.may_be_held_lease() {
-            return Ok(KeyOutcome::Lease);
+        Ok((plain, others))
+    }
+
+    async fn delete_singly(
+        &self,
+        keys: &[Doomed],
+        w: Level,
+        done: &mut PrefixDeletion,
+    ) -> Result<(), DeletePrefixError> {
+        // Start no more deletes after a failure, since each could wait out its whole deadline.
+        let has_failed = &AtomicBool::new(false);
+        let deletes = keys.iter().map(|key| async move {
+            if has_failed.load(Ordering::Relaxed) {
+                return None;
+            }
+            Some(self.delete_key(key, w).await.inspect_err(|_| has_failed.store(true, Ordering::Relaxed)))
+        });
+        let (mut first_problem, mut unknown) = (None, 0);
+        for (key, result) in keys.iter().zip(self.client.batch(Vec::from_iter(deletes)).await) {
+            match result {
+                Some(Ok(is_deleted)) => done.deleted += u64::from(is_deleted),
+                Some(Err(error)) => {
+                    unknown += u64::from(key.repeats.is_some() || matches!(error, WriteError::Unknown(_)));
+                    first_problem.get_or_insert_with(|| error.problem().clone());
+                }
+                None => unknown += u64::from(key.repeats.is_some()),
+            }
         }
-        let delete = self.client.delete_with(reading.context()).replacing_current().w(self.w);
-        delete.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).await?;
-        Ok(KeyOutcome::Deleted)
+        first_problem
+            .map_or(Ok(()), |problem| Err(DeletePrefixError { deleted: done.deleted, unknown, problem }))
+    }
+
+    /// Returns false if the key stays, because it has had a conditional write since it was read.
+    async fn delete_key(&self, key: &Doomed, w: Level) -> Result<bool, WriteError> {
+        let delete = self.client.delete_with(&key.context).w(w);
+        let delete = match key.repeats {
+            Some(operation) => delete.repeating(operation),
+            None => delete.replacing_unless_register(),
+        };
+        match delete.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).decide().await {
+            Err(WriteError::NotApplied { problem }) if problem.is(&Reason::KeyIsARegister) => Ok(false),
+            result => result.map(|decided| decided.is_done()),
+        }
     }
 }
 

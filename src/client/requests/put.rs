@@ -35,6 +35,8 @@ pub struct Put {
     client: Client,
     plan: Plan,
     replaces: Replaces,
+    /// Whether to fail instead of overwriting a register that the context does not match.
+    spares_register: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -124,7 +126,12 @@ impl Client {
             Mutation::Map(edit) if !edit.is_exact => Replaces::Current,
             _ => Replaces::Seen,
         };
-        Put { client: self.clone(), plan: Plan::new(&self.cluster, key, mutation), replaces }
+        Put {
+            client: self.clone(),
+            plan: Plan::new(&self.cluster, key, mutation),
+            replaces,
+            spares_register: false,
+        }
     }
 }
 
@@ -193,7 +200,7 @@ impl Put {
         self
     }
 
-    /// Turns the write into a retry of `operation`, a bulk insert of the same value. If that was applied, the write
+    /// Turns the write into a retry of `operation`, a bulk write of the same value. If that was applied, the write
     /// is deduplicated and its context is ignored.
     #[doc(hidden)]
     pub fn repeating(mut self, operation: OperationId) -> Put {
@@ -213,6 +220,12 @@ impl Put {
     #[doc(hidden)]
     pub fn replacing_current(self) -> Put {
         Put { replaces: Replaces::Current, ..self }
+    }
+
+    /// Like [`replacing_current`](Put::replacing_current), but leaves a register that has changed since the read, which may
+    /// be a lease by now.
+    pub(crate) fn replacing_unless_register(self) -> Put {
+        Put { spares_register: true, ..self.replacing_current() }
     }
 
     /// Lets a write with the context of a read replace a counter too, as a set would.
@@ -257,7 +270,7 @@ impl Put {
     }
 
     async fn run(self) -> WriteResult {
-        let Put { client: Client { cluster, atomic_queues, .. }, mut plan, replaces } = self;
+        let Put { client: Client { cluster, atomic_queues, .. }, mut plan, replaces, spares_register } = self;
         if plan.is_keyed {
             plan.repeats = plan.repeats.map(|key| key.of_request(&(&plan.mutation, plan.expiry)));
         }
@@ -280,7 +293,11 @@ impl Put {
             Replaces::Current => Box::pin(replace(&cluster, plan.clone())).await,
         };
         match result {
-            Err(failed) if failed.has_met_a_register() && plan.mutation.as_map_edit().is_none() => {
+            Err(failed)
+                if failed.has_met_a_register()
+                    && !spares_register
+                    && plan.mutation.as_map_edit().is_none() =>
+            {
                 plan.must_end_by(until, &cluster);
                 Box::pin(plain_write::run(&cluster, &atomic_queues, plan)).await
             }

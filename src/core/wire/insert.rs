@@ -1,5 +1,5 @@
-//! Bulk inserts: many keys in one request, each written only if a majority of its replicas has no record of
-//! it.
+//! Bulk inserts: many keys in one request. An entry without a context is written only if a majority of its replicas
+//! has no record of the key. An entry with a context needs no such probe, and replaces the values that it covers.
 //!
 //! ```text
 //! client ──Insert──▶ coordinator ──Probe──────▶ every other replica, with the keys it stores
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::boot::LogProgress;
-use super::client::Level;
+use super::client::{Level, Mutation};
 use crate::causality::{Dot, OperationId, Record};
 use crate::id::{Actor, GcEpoch, RequestId};
 use crate::ring::view::SlotDigest;
@@ -22,16 +22,16 @@ use crate::time::Timestamp;
 /// The maximum number of entries in one request.
 pub const INSERT_ENTRIES_MAX: usize = 1_024;
 
-/// Writes the keys that do not exist yet. The request is not retried: the client writes any remaining keys
-/// with ordinary puts. If a key's outcome was unknown, the put reuses the insert's operation id. Should the
+/// Writes many keys. The request is not retried: the client writes any remaining keys
+/// with ordinary puts. If a key's outcome was unknown, the put reuses the insert's operation id and context. Should the
 /// insert have reached a replica, the two writes are then deduplicated instead of becoming siblings.
 ///
-/// For each key this is equivalent to a majority read followed by a blind put. It is not a test-and-set: a
+/// An entry without a context is equivalent to a majority read followed by a blind put. It is not a test-and-set: a
 /// concurrent write to the key becomes a sibling.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Insert {
-    /// Key-value pairs.
-    pub entries: Vec<(Bytes, Bytes)>,
+    /// Each key with a put that has no TTL, or a delete that has a context.
+    pub entries: Vec<(Bytes, Mutation)>,
     /// The operation id shared by all the writes.
     pub operation: OperationId,
     /// How many replicas must store each record durably.
@@ -53,8 +53,8 @@ pub enum Insertion {
     Committed(Dot),
     /// May be stored on some replica.
     Unknown,
-    /// No replica has it or ever will. Either the key already has a record, or the write would need
-    /// forwarding or hints, which bulk inserts do not support.
+    /// No replica has it or ever will. Either a key without a context already has a record, or the write would need
+    /// forwarding, hints, a read or Paxos, which bulk inserts do not support.
     NotApplied,
 }
 

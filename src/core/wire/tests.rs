@@ -145,7 +145,11 @@ fn range() -> KeyRange {
 fn requests() -> Vec<(&'static str, ClientFrame)> {
     let outbound = Fault { delay_ms: 20, ..Fault::default() };
     let inbound = Fault { cut: true, ..Fault::default() };
-    let insert = Insert { entries: vec![(key(), "value".into())], operation: OPERATION, w: Level::One };
+    let insert = Insert {
+        entries: vec![(key(), Mutation::plain(Some("value".into()), None))],
+        operation: OPERATION,
+        w: Level::One,
+    };
     let ring = RingRequest { edits: vec![RingEdit::Add { node: NODE }], ..RingRequest::QUESTION };
     let source = ClientFaultSource { port: 7, exempt_client: "lab".into() };
     let others = vec![

@@ -19,7 +19,6 @@ use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, offers};
 use crate::replication::reads::direct_read;
 use crate::replication::replica::{self, ReadResult};
-use crate::slots::table::SlotStatus;
 use crate::storage::op::DiskReply;
 use crate::{recovery, ring_change};
 
@@ -209,13 +208,11 @@ impl Node {
             Some(DiskPurpose::OwnRead(..) | DiskPurpose::Fetch { .. }) => {
                 self.on_read(now, purpose, lsn, replica::result_of_announcement(applied), out);
             }
-            Some(DiskPurpose::Insert { number, place }) => {
-                let is_readable = self
+            Some(DiskPurpose::Insert { number, place, sent }) => {
+                let merged = self
                     .replication(now, out)
-                    .is_some_and(|(_, env)| env.node.slots.statuses.status(slot) == SlotStatus::Readable);
-                if let Some((lsn, waiter)) =
-                    self.writes.insert_acks.on_merged(number, place, lsn, &applied, is_readable)
-                {
+                    .and_then(|(_, env)| insert::replica::acknowledged(applied, &sent, slot, &env.node));
+                if let Some((lsn, waiter)) = self.writes.insert_acks.on_merged(number, place, lsn, merged) {
                     self.wait_for_sync(now, lsn, waiter, out);
                 }
             }

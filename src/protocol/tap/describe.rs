@@ -82,10 +82,9 @@ pub(super) fn request(request: &Request, keys: &[Bytes]) -> Option<(Bytes, Descr
             Some((read.keys.iter().find_map(|asked| followed(&asked.key))?, named("direct get")))
         }
         Request::Explain { key } => Some((followed(key)?, named("explain"))),
-        Request::Insert(insert) => insert
-            .entries
-            .iter()
-            .find_map(|(key, value)| Some((followed(key)?, named("insert").with_values([Some(value)])))),
+        Request::Insert(insert) => insert.entries.iter().find_map(|(key, mutation)| {
+            Some((followed(key)?, named("insert").with_values([mutation.value()])))
+        }),
         _ => None,
     }
 }

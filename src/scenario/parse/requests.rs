@@ -89,7 +89,9 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             let (value, is_bulk, size) = (text(&value), scenario.is_bulk, scenario.size as usize);
             ClientOperation::Put { key, value, is_bulk, size, w, sloppy, context, ttl: span(ttl)?, condition }
         }
-        Action::Delete => ClientOperation::Delete { key, w, sloppy, context, condition },
+        Action::Delete => {
+            ClientOperation::Delete { key, is_bulk: scenario.is_bulk, w, sloppy, context, condition }
+        }
         Action::Increment(number) => ClientOperation::Increment { key, number, w, sloppy },
         Action::Expire(_) => return Err(invalid("expire is not available in a scenario")),
         Action::MapPut { ref field, .. } | Action::MapRemove { ref field } => {
@@ -124,9 +126,8 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
 
 fn check_combination(options: &Options) -> Result<(), &'static str> {
     let Options { r, atomic, sloppy, via, ttl, condition, scenario, .. } = options;
-    let has_context = scenario.context != ContextSource::Blind;
-    if scenario.is_bulk && (*sloppy == Some(true) || ttl.is_some() || condition.is_some() || has_context) {
-        return Err("a bulk put has no context, condition or ttl, and cannot be sloppy");
+    if scenario.is_bulk && (*sloppy == Some(true) || ttl.is_some() || condition.is_some()) {
+        return Err("a bulk write has no condition or ttl, and cannot be sloppy");
     }
     if !scenario.from.is_empty() && (via.is_some() || *r != Level::Majority) {
         return Err("a direct read has no coordinator or consistency level");

@@ -256,7 +256,7 @@ fn bulk_put_rejects_unsupported_options() {
     assert!(Scenario::parse("at 1s put k v bulk w=all via n1\n").is_ok());
     for options in ["bulk ttl=5s", "sloppy bulk", "bulk if-absent"] {
         let error = Scenario::parse(&format!("at 1s put k v {options}\n")).unwrap_err();
-        assert!(error.message.contains("a bulk put has no"), "{error}");
+        assert!(error.message.contains("a bulk write has no"), "{error}");
     }
 }
 

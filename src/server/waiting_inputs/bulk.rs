@@ -75,7 +75,9 @@ fn repairing_peer(input: &Input) -> Option<NodeId> {
 fn needed_records(input: &Input) -> Option<(Vec<&Bytes>, Wanted)> {
     let message = match input {
         Input::Client { request: Request::Insert(insert), .. } => {
-            return Some((insert.entries.iter().map(|(key, _)| key).collect(), Wanted::Hash));
+            let replaces = insert.entries.iter().any(|(_, mutation)| mutation.context().is_some());
+            let wanted = if replaces { Wanted::Record } else { Wanted::Hash };
+            return Some((insert.entries.iter().map(|(key, _)| key).collect(), wanted));
         }
         Input::Peer { message, .. } => message,
         _ => return None,
@@ -110,7 +112,7 @@ fn items(message: &AntiEntropyMessage) -> &[Item] {
 fn value_bytes(input: &Input) -> usize {
     match input {
         Input::Client { request: Request::Insert(insert), .. } => {
-            insert.entries.iter().map(|(_, value)| value.len()).sum()
+            insert.entries.iter().map(|(_, mutation)| mutation.value_bytes()).sum()
         }
         Input::Peer { message: PeerMessage::Insert(InsertMessage::Replicate { records, .. }), .. } => {
             records.iter().map(|new| new.record.encoded_len() as usize).sum()

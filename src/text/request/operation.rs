@@ -108,7 +108,7 @@ pub struct ScenarioOptions {
     pub context: ContextSource,
     /// The minimum size of the value in bytes.
     pub size: u64,
-    /// Whether a put is sent as a bulk insert.
+    /// Whether a put or delete is sent as a bulk insert.
     pub is_bulk: bool,
     /// How many times an atomic update or a delete is repeated.
     pub times: Option<u32>,

@@ -326,8 +326,8 @@ fn new_keys_are_restored_in_bulk_next_to_existing_and_deleted_ones() {
     }
     let ran = target.run(&format!("restore {}", source.place.text("b"))).failed(1, "k2: differs");
     assert!(ran.out.contains("1 equal, 9998 added"), "{}", ran.out);
-    // Only the deleted key needs a put.
-    target.http(0).get("/metrics").is(200, "starling_requests_total{operation=\"put\",result=\"ok\"} 4\n");
+    // Not even the deleted key needs a put.
+    target.http(0).get("/metrics").is(200, "starling_requests_total{operation=\"put\",result=\"ok\"} 3\n");
     wait(target.client().update("k2", |_| "2")).unwrap();
     assert!(contents(&target.client()) == contents(&source.client()));
 }

@@ -173,7 +173,7 @@ impl Harness {
     fn on_disk_reply(&mut self, reply: DiskReply) -> Vec<Output> {
         let mut ready = Vec::new();
         let mut out = match reply {
-            DiskReply::Applied { ticket, lsn, applied, .. } => match self.take_purpose(ticket) {
+            DiskReply::Applied { ticket, slot, lsn, applied } => match self.take_purpose(ticket) {
                 DiskPurpose::Operation(request) => {
                     let is_logged = !matches!(applied, Applied::Refused(_));
                     if is_logged {
@@ -189,8 +189,14 @@ impl Harness {
                 purpose @ (DiskPurpose::OwnRead(..) | DiskPurpose::Fetch { .. }) => {
                     self.on_read(purpose, lsn, replica::result_of_announcement(applied), &mut ready)
                 }
-                DiskPurpose::Insert { number, place } => {
-                    let ack = self.writes.insert_acks.on_merged(number, place, lsn, &applied, true);
+                DiskPurpose::Insert { number, place, sent } => {
+                    let mut merged = None;
+                    self.with_env(|_, env| {
+                        merged = crate::replication::ranges::insert::replica::acknowledged(
+                            applied, &sent, slot, &env.node,
+                        )
+                    });
+                    let ack = self.writes.insert_acks.on_merged(number, place, lsn, merged);
                     ready.extend(ack.and_then(|(lsn, waiter)| self.disk_tracker.wait(lsn, waiter)));
                     Vec::new()
                 }

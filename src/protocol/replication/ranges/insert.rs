@@ -1,5 +1,5 @@
-//! The coordinator's side of a [bulk insert](starling_core::wire::insert), which writes many new keys and
-//! skips those that already exist. The keys stay batched all the way to the replicas (Request Batch,
+//! The coordinator's side of a [bulk insert](starling_core::wire::insert), which writes many keys. An entry without a context is skipped if its key exists, and one with a
+//! context is applied like a put. The keys stay batched all the way to the replicas (Request Batch,
 //! *Patterns of Distributed Systems*).
 //!
 //! ```text
@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::causality::{Applied, Dot};
+use starling_core::causality::{Applied, Dot, VersionVector};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -30,9 +30,12 @@ use crate::replication::quorum::{Quorum, QuorumStatus};
 use crate::replication::request::check_level;
 use crate::replication::time;
 use crate::replication::writes::apply::{self, Base};
-use crate::replication::writes::check::check_size;
+use crate::replication::writes::check::check_content;
 
 pub mod replica;
+
+/// A record that exceeds its value by more than this is left to the client, so that a batch fits into a frame.
+const RECORD_OVERHEAD_MAX: usize = 4 << 10;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -58,6 +61,8 @@ struct Entry {
     place: usize,
     slot: Slot,
     write: Write,
+    /// The verified context, until the write is submitted.
+    context: VersionVector,
     /// The quorum for the probe, and later for the write.
     quorum: Quorum,
     /// Set once the dot has been issued.
@@ -98,8 +103,7 @@ impl BulkInsert {
     ) -> Option<BulkInsert> {
         let outcomes = vec![Insertion::NotApplied; entries.len()];
         let mut admitted = Vec::with_capacity(entries.len());
-        admitted.extend(entries.into_iter().enumerate().filter_map(|(place, (key, value))| {
-            let mutation = Mutation::Put { value, context: None, ttl: None };
+        admitted.extend(entries.into_iter().enumerate().filter_map(|(place, (key, mutation))| {
             let write =
                 Write { key, mutation, operation, is_keyed: false, attempt: 1, w, sloppy: false, sent: None };
             Entry::admit(place, write, env)
@@ -113,7 +117,7 @@ impl BulkInsert {
 
     /// Probes all replicas at once, so that a slow one does not cost a second round trip.
     fn probe(&mut self, env: &mut ReplicationEnv<'_>) {
-        for (place, entry) in self.entries.iter().enumerate() {
+        for (place, entry) in self.entries.iter().enumerate().filter(|(_, entry)| entry.needs_probe()) {
             entry.quorum.members().for_each(|replica| self.asked.entry(replica).or_default().push(place));
         }
         for (&replica, places) in &self.asked {
@@ -129,12 +133,12 @@ impl BulkInsert {
         }
     }
 
-    /// Writes the keys that are absent on a majority to the local disk.
+    /// Writes the keys that have a context, or are absent on a majority, to the local disk.
     fn apply(&mut self, env: &mut ReplicationEnv<'_>) {
         self.entries.retain_mut(|entry| {
-            if !entry.is_dropped && entry.quorum.status() == QuorumStatus::Reached {
-                entry.dot =
-                    apply::submit(self.request, &entry.write, Base::default(), apply::plain, env).ok();
+            if !entry.needs_probe() || !entry.is_dropped && entry.quorum.status() == QuorumStatus::Reached {
+                let base = Base::from(std::mem::take(&mut entry.context));
+                entry.dot = apply::submit(self.request, &entry.write, base, apply::plain, env).ok();
             }
             if entry.dot.is_some() {
                 self.outcomes[entry.place] = Insertion::Unknown;
@@ -151,7 +155,13 @@ impl BulkInsert {
         let Some(entry) = self.entries.get_mut(*applied) else { return };
         self.unlogged += usize::from(!matches!(result, Applied::Refused(_)));
         match result {
-            Applied::Changed { record, .. } if record.siblings().len() == 1 && record.pins() == 0 => {
+            Applied::Changed { record, .. }
+                if record.siblings().len() == 1
+                    && record.pins() == 0
+                    && record.encoded_len() as usize
+                        <= entry.write.mutation.value_bytes() + RECORD_OVERHEAD_MAX
+                    && env.node.slots.is_readable(&entry.write.key) =>
+            {
                 let slots = &env.node.slots;
                 let (digest, epoch) = (slots.view.slot(entry.slot).digest, slots.read_epoch(entry.slot));
                 for replica in entry.quorum.members().filter(|replica| *replica != env.node.id) {
@@ -196,7 +206,7 @@ impl BulkInsert {
         let is_decided = |entry: &Entry| entry.is_dropped || entry.quorum.status() != QuorumStatus::Pending;
         if matches!(self.state, State::Probing)
             && !self.asked.contains_key(&env.node.id)
-            && self.entries.iter().all(is_decided)
+            && self.entries.iter().filter(|entry| entry.needs_probe()).all(is_decided)
         {
             if env.node.now.monotonic >= self.deadline {
                 return self.answer(env);
@@ -240,6 +250,10 @@ impl BulkInsert {
 }
 
 impl Entry {
+    fn needs_probe(&self) -> bool {
+        self.write.mutation.context().is_none()
+    }
+
     /// Returns `None` unless the write is valid, this node can coordinate it, and all replicas are reachable.
     ///
     /// The probe needs a majority. If the local replica alone had missed a write to the key, the new value would
@@ -253,10 +267,14 @@ impl Entry {
             && check_level(write.w, &view).is_ok()
             && !env.is_clock_off()
             && view.read_set().iter().all(|replica| env.node.can_reach(*replica))
-            && check_size(&write, env).is_ok();
+            && matches!(
+                write.mutation,
+                Mutation::Put { ttl: None, .. } | Mutation::Delete { context: Some(_) }
+            );
+        let context = check_content(&write, env).ok()?;
         let quorum = Quorum::of_reads(&view, Level::Majority);
         planted!(InsertAsksOneReplica => let quorum = Quorum::of_reads(&view, Level::One));
-        is_admitted.then_some(Entry { place, slot, write, quorum, dot: None, is_dropped: false })
+        is_admitted.then_some(Entry { place, slot, write, context, quorum, dot: None, is_dropped: false })
     }
 }
 

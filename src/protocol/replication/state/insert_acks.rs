@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::causality::Applied;
+use starling_core::causality::Record;
 use starling_core::id::{Actor, Lsn, NodeId, RequestId};
 use starling_core::time::Timestamp;
 use starling_core::wire::insert::InsertReply;
@@ -54,16 +54,10 @@ impl PendingAcks {
         number: u64,
         place: usize,
         lsn: Lsn,
-        applied: &Applied,
-        is_readable: bool,
+        acknowledged: Option<Record>,
     ) -> Option<(Lsn, SyncWaiter)> {
         let ack = self.by_number.get_mut(&number)?;
-        // The rules are those of a single write. The key was absent, so any pin belongs to a retry.
-        if let Applied::Changed { record, .. } | Applied::Unchanged { record } = applied
-            && !record.is_register()
-            && record.pins() == 0
-            && is_readable
-        {
+        if let Some(record) = acknowledged {
             ack.stored[place] = record.context().get(ack.actor);
             ack.lsn = ack.lsn.max(lsn);
         }

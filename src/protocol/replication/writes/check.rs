@@ -12,22 +12,7 @@ use crate::replication::round;
 /// Refuses a write that is invalid or cannot reach its quorum. Returns the verified context.
 pub(crate) fn check(attempt: &Attempt, env: &ReplicationEnv<'_>) -> Result<VersionVector, Failure> {
     let write = &attempt.write;
-    check_size(write, env).map_err(not_applied)?;
-    let context = match write.mutation.context() {
-        Some(token) => token.open(&write.key, env.secret).map_err(|error| {
-            let code = match error {
-                ContextError::AnotherKey => Code::ContextOfAnotherKey,
-                ContextError::Corrupt => Code::ContextDamaged,
-            };
-            not_applied(Problem::new(code, error.to_string()))
-        })?,
-        None => VersionVector::new(),
-    };
-    let is_read_only = write.mutation.context().is_some_and(ContextToken::is_read_only);
-    planted!(CounterContextsWrite => let is_read_only = false);
-    if is_read_only {
-        return Err(not_applied(Problem::from(Refusal::Counter)));
-    }
+    let context = check_content(write, env)?;
     check_operation_is_remembered(write, env)?;
     let slot = env.node.slots.of_key(&write.key);
     let mut quorum = Quorum::of_writes(&slot, write.w);
@@ -48,8 +33,29 @@ pub(crate) fn check(attempt: &Attempt, env: &ReplicationEnv<'_>) -> Result<Versi
     Ok(context)
 }
 
+/// Refuses a write that is too large, or whose context is not valid for writing its key. Returns the verified context.
+pub(crate) fn check_content(write: &Write, env: &ReplicationEnv<'_>) -> Result<VersionVector, Failure> {
+    check_size(write, env).map_err(not_applied)?;
+    let context = match write.mutation.context() {
+        Some(token) => token.open(&write.key, env.secret).map_err(|error| {
+            let code = match error {
+                ContextError::AnotherKey => Code::ContextOfAnotherKey,
+                ContextError::Corrupt => Code::ContextDamaged,
+            };
+            not_applied(Problem::new(code, error.to_string()))
+        })?,
+        None => VersionVector::new(),
+    };
+    let is_read_only = write.mutation.context().is_some_and(ContextToken::is_read_only);
+    planted!(CounterContextsWrite => let is_read_only = false);
+    if is_read_only {
+        return Err(not_applied(Problem::from(Refusal::Counter)));
+    }
+    Ok(context)
+}
+
 /// Refuses a key or value that exceeds the size limits.
-pub(crate) fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     check_key(&write.key, env.limits.key_bytes_max)?;
     let edit = write.mutation.as_map_edit();
     edit.map_or(Ok(()), |edit| check_names(edit, env.limits.key_bytes_max))?;

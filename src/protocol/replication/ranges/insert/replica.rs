@@ -1,16 +1,17 @@
 //! The replica's side of a [bulk insert](super).
 
 use bytes::Bytes;
-use starling_core::causality::RecordHash;
+use starling_core::causality::{Applied, Record, RecordHash};
 use starling_core::id::{Actor, NodeId, RequestId};
+use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::Timestamp;
 use starling_core::wire::insert::{InsertReply, InsertedRecord};
 
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::local_node::RecordAtEpoch;
+use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::replication::env::ReplicationEnv;
-use crate::replication::replica::{admit_record, check_request, on_durable};
+use crate::replication::replica::{admit_record, check_ack, check_request, on_durable};
 use crate::storage::op::DiskRequest;
 
 /// Handles a probe, which asks which of the keys are absent here. The coordinator may be this node.
@@ -53,7 +54,8 @@ pub fn on_replicate(
     let mut unmerged = 0;
     for (place, InsertedRecord { digest, epoch, key, record }) in records.into_iter().enumerate() {
         if admit_record(digest, &key, &record, env).is_ok() {
-            env.node.merge(DiskPurpose::Insert { number, place }, &key, RecordAtEpoch { record, epoch });
+            let purpose = DiskPurpose::Insert { number, place, sent: record.clone() };
+            env.node.merge(purpose, &key, RecordAtEpoch { record, epoch });
             unmerged += 1;
         }
     }
@@ -61,4 +63,13 @@ pub fn on_replicate(
         return on_durable(SyncWaiter::Insert { to: from, request, reply: InsertReply::Stored(stored) }, env);
     }
     env.writes.insert_acks.add(number, (from, request), actor, stored, unmerged);
+}
+
+/// Returns the result of merging `sent`, if this replica may acknowledge it. The rules are those of a single write.
+#[must_use]
+pub fn acknowledged(applied: Applied, sent: &Record, slot: Slot, node: &LocalNode<'_>) -> Option<Record> {
+    applied
+        .into_record()
+        .ok()
+        .filter(|merged| !merged.is_register() && check_ack(merged, sent, slot, node).is_ok())
 }

@@ -15,7 +15,11 @@ use super::*;
 use crate::output::{Destination, Output};
 
 fn start(harness: &mut Harness, keys: &[&'static str], w: Level) -> Vec<Output> {
-    let entries = keys.iter().map(|key| (Bytes::from(*key), Bytes::from("v"))).collect();
+    let entries = keys.iter().map(|key| (Bytes::from(*key), Mutation::plain(Some("v".into()), None)));
+    start_with(harness, entries.collect(), w)
+}
+
+fn start_with(harness: &mut Harness, entries: Vec<(Bytes, Mutation)>, w: Level) -> Vec<Output> {
     let request = Request::Insert(Insert { entries, operation: operation(1), w });
     let origin = Origin::Client { session: SessionId(1), id: 1 };
     let mut out = harness.with_env(|coordinator, env| coordinator.start(origin, request, TIMEOUT, env));
@@ -79,6 +83,36 @@ fn only_absent_keys_are_written_and_each_needs_its_own_quorum() {
     assert_eq!(harness.sync_disk(), []);
     assert_eq!(stored(&mut harness, B, &["a", "b"]), [], "a duplicate reply is ignored");
     assert_eq!(outcomes(&stored(&mut harness, C, &["refused", "refused"])), "c---?");
+}
+
+#[test]
+fn entry_with_a_context_needs_no_probe_and_replaces_what_the_context_covers() {
+    for value in [None, Some(Bytes::from("new"))] {
+        let (mut harness, record) = (Harness::new(), written(5, Some("old")));
+        let mutation = Mutation::plain(value.clone(), Some(harness.context(&record)));
+        harness.records.insert(key(), record);
+        let out = start_with(&mut harness, vec![(key(), mutation)], Level::Majority);
+        assert_eq!(replicated(&out), [(B, 1), (C, 1)]);
+        let [sibling] = harness.records[&key()].siblings().to_vec().try_into().unwrap();
+        assert_eq!((sibling.value, harness.sync_disk()), (value, Vec::new()));
+        assert_eq!(outcomes(&reply(&mut harness, B, InsertReply::Stored(vec![sibling.dot.at]))), "c");
+    }
+}
+
+#[test]
+fn entry_that_a_put_would_refuse_or_that_needs_more_than_a_plain_write_is_not_applied() {
+    let (mut harness, record) = (Harness::new(), written(5, Some("old")));
+    let delete = |record| Mutation::plain(None, Some(harness.context(record)));
+    let entries = vec![
+        ("another key".into(), delete(&record)),
+        (key(), delete(&written(6, Some("missed by this replica")))),
+        (key(), Mutation::plain(None, None)),
+        (key(), Mutation::Increment { by: 1 }),
+        (key(), put("v").mutation.with_ttl(Some(TIMEOUT))),
+    ];
+    harness.records.insert(key(), record.clone());
+    assert_eq!(outcomes(&start_with(&mut harness, entries, Level::Majority)), "-----");
+    assert_eq!(harness.records[&key()], record);
 }
 
 #[test]

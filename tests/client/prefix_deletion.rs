@@ -1,0 +1,62 @@
+//! How a prefix deletion handles the keys that a bulk write does not commit.
+
+use starling::client::{DeletePrefixError, PrefixDeletion, Written};
+use starling::protocol::wire::insert::{Inserted, Insertion};
+
+use super::*;
+
+/// Deletes the key `k`. Its bulk write ends with `bulk`, and a single write with `single`. Returns the requests
+/// after the listing.
+fn delete(bulk: Insertion, single: Answer) -> (Result<PrefixDeletion, DeletePrefixError>, Vec<Request>) {
+    let cluster = Cluster::start(3, move |_, frame| {
+        Reaction::Answer(match &frame.request {
+            Request::ListKeys(_) => {
+                Answer::Keys(ListedKeys { keys: vec!["k".into()], ..ListedKeys::default() })
+            }
+            Request::Insert(_) => Answer::Inserted(Inserted { outcomes: vec![bulk] }),
+            Request::Write(_) => single.clone(),
+            _ => value("v"),
+        })
+    });
+    let result = block_on(cluster.dialled_client(cluster.options()).delete_prefix("k").into_future());
+    let requests = cluster.seen().into_iter().map(|(_, frame)| frame.request);
+    (result, requests.skip_while(|request| !matches!(request, Request::ListKeys(_))).skip(1).collect())
+}
+
+#[test]
+fn committed_entry_needs_no_single_delete() {
+    let (result, requests) = delete(Insertion::Committed(dot(2)), committed(1));
+    let [Request::Read(_), Request::Insert(insert)] = &requests[..] else { panic!("{requests:?}") };
+    assert_eq!((result.unwrap().deleted, insert.entries[0].1.context()), (1, Some(&token())));
+}
+
+#[test]
+fn unknown_entry_is_retried_with_its_operation_id_and_context_and_not_read_again() {
+    let (result, requests) = delete(Insertion::Unknown, committed(1));
+    let [Request::Read(_), Request::Insert(insert), Request::Write(retry)] = &requests[..] else {
+        panic!("{requests:?}")
+    };
+    assert_eq!(
+        (retry.operation, retry.attempt, &retry.mutation),
+        (insert.operation, 2, &insert.entries[0].1)
+    );
+    assert_eq!(result.unwrap().deleted, 1);
+
+    let error = delete(Insertion::Unknown, refused(Code::Forbidden, "no")).0.unwrap_err();
+    assert_eq!((error.deleted, error.unknown), (0, 1));
+}
+
+#[test]
+fn register_that_has_changed_since_the_read_is_not_overwritten() {
+    let (Answer::Read(lease), Answer::Written(refusal)) = (value("lease"), not_applied(Code::BadRequest))
+    else {
+        panic!()
+    };
+    for bulk in [Insertion::NotApplied, Insertion::Unknown] {
+        let changed = Written { found: Some(Box::new(lease.clone())), ..refusal.clone() };
+        let (result, requests) = delete(bulk, Answer::Written(changed));
+        assert_eq!(result.unwrap().deleted, 0);
+        let has_context = |request: &Request| matches!(request, Request::Write(write) if write.mutation.context() == Some(&token()));
+        assert!(requests.len() > 2 && requests[2..].iter().all(has_context), "{requests:?}");
+    }
+}
