@@ -164,6 +164,13 @@ impl Throttle {
 }
 
 impl Permit<'_> {
+    /// Releases the part of the weight that exceeds `weight`.
+    pub(crate) fn shrink(&mut self, weight: usize) {
+        let excess = self.weight.saturating_sub(weight);
+        self.weight -= excess;
+        drop(Permit { throttle: self.throttle, number: self.number, weight: excess, has_succeeded: false });
+    }
+
     /// Releases the permit and counts a success.
     pub(crate) fn succeed(mut self) {
         self.has_succeeded = true;
@@ -210,6 +217,15 @@ mod tests {
     /// Takes every free permit.
     fn fill(throttle: &Throttle) -> Vec<Permit<'_>> {
         std::iter::from_fn(|| block_on(poll_once(throttle.admit(&*SYSTEM, 1, TIME)))?).collect()
+    }
+
+    #[test]
+    fn shrunk_permit_leaves_room_for_others() {
+        let throttle = Throttle::new();
+        let mut large = block_on(throttle.admit(&*SYSTEM, LIMIT_INITIAL, TIME)).unwrap();
+        assert!(fill(&throttle).is_empty());
+        large.shrink(3);
+        assert_eq!(fill(&throttle).len(), LIMIT_INITIAL - 3);
     }
 
     #[test]

@@ -92,7 +92,8 @@ impl Client {
     /// kept too; remove such a key with [`delete`](Client::delete).
     ///
     /// The deletion is not atomic. It reads each key first, and a value that is written after that read survives
-    /// it. An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
+    /// it, unless the key is or becomes a counter, which is read again.
+    /// An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {

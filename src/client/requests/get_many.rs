@@ -3,7 +3,7 @@
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,19 +84,26 @@ impl GetMany {
     /// Returns the results one by one, for values that may not fit in memory together. The stream reads ahead by up to
     /// 256 keys, and by fewer once their values add up to 8 MiB.
     pub fn stream(self) -> impl Stream<Item = Result<Reading, ReadError>> + Send + Unpin {
-        let windows = stream::unfold((self, 0), |(get, done)| async move {
-            let results = get.read_window(get.keys.get(done..).filter(|rest| !rest.is_empty())?).await;
+        self.results(true)
+    }
+
+    /// With `reports_early`, a window ends at a failure, since each further get could wait out its whole deadline.
+    fn results(self, reports_early: bool) -> impl Stream<Item = ReadResult> + Send + Unpin {
+        let windows = stream::unfold((self, 0, WINDOW_KEYS_MAX), move |(get, done, keys_max)| async move {
+            let rest = get.keys.get(done..).filter(|rest| !rest.is_empty())?;
+            let results = get.read_window(&rest[..rest.len().min(keys_max)], reports_early).await;
+            let bytes: usize = results.iter().flatten().map(value_bytes).sum();
+            let keys_max = (WINDOW_BYTES_MAX / (bytes / results.len()).max(1)).clamp(1, WINDOW_KEYS_MAX);
             let done = done + results.len();
-            Some((stream::iter(results), (get, done)))
+            Some((stream::iter(results), (get, done, keys_max)))
         });
         Box::pin(windows.flatten())
     }
 
     /// Reads the first keys, at least one.
-    async fn read_window(&self, keys: &[Bytes]) -> Vec<ReadResult> {
+    async fn read_window(&self, keys: &[Bytes], reports_early: bool) -> Vec<ReadResult> {
         let (GetMany { cluster, options, .. }, started) = (self, self.cluster.now());
-        let keys = &keys[..keys.len().min(WINDOW_KEYS_MAX)];
-        let permit = match operation::admit(
+        let mut permit = match operation::admit(
             cluster,
             &cluster.read_throttle,
             keys.len(),
@@ -135,17 +142,20 @@ impl GetMany {
         }
 
         // The other keys continue as single gets. Waiting for their turn does not count towards their deadlines.
-        let (bytes, queued) = (&AtomicUsize::new(0), cluster.now());
+        permit.shrink(others.len().min(batch::concurrency(cluster)));
+        let (bytes, has_failed, queued) = (&AtomicUsize::new(0), &AtomicBool::new(false), cluster.now());
         let finish = |(reader, direct): (Reader<'_>, _)| {
             let (key, started) = (reader.key, started + cluster.now().since(queued));
             async move {
-                let reading = Reader { cluster, key, options: *options }.finish(started, direct).await?;
-                bytes.fetch_add(reading.values().iter().map(Bytes::len).sum(), Ordering::Relaxed);
+                let reading = Reader { cluster, key, options: *options }.finish(started, direct).await;
+                let reading = reading.inspect_err(|_| has_failed.store(reports_early, Ordering::Relaxed))?;
+                bytes.fetch_add(value_bytes(&reading), Ordering::Relaxed);
                 Ok(reading)
             }
         };
         let mut others = others.into_iter();
-        let has_room = || bytes.load(Ordering::Relaxed) < WINDOW_BYTES_MAX;
+        let has_room =
+            || bytes.load(Ordering::Relaxed) < WINDOW_BYTES_MAX && !has_failed.load(Ordering::Relaxed);
         let gets = std::iter::from_fn(|| others.next().filter(|_| has_room()).map(finish));
         let mut finished = batch::run(cluster, gets).await.into_iter();
         let results = Vec::from_iter(
@@ -158,11 +168,15 @@ impl GetMany {
     }
 }
 
+fn value_bytes(reading: &Reading) -> usize {
+    reading.values().iter().map(Bytes::len).sum()
+}
+
 impl IntoFuture for GetMany {
     type Output = Vec<Result<Reading, ReadError>>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.stream().collect())
+        Box::pin(self.results(false).collect())
     }
 }
