@@ -66,6 +66,12 @@ impl Disk {
         change.map_or_else(|| engine.meta().get(key), |(.., before)| before.as_ref())
     }
 
+    /// The record that a crash would bring back, if the key has changes that are not synced.
+    pub(crate) fn durable_record(&self, key: &Bytes) -> Option<StoredValue> {
+        let change = self.journal.records.iter().find(|(lsn, of, _)| of == key && !self.is_synced(*lsn));
+        change.and_then(|(.., before)| before.clone())
+    }
+
     pub(crate) fn lacks(&self, key: MetaKey) -> bool {
         self.durable_meta(&key).is_none()
     }

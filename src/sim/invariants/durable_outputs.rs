@@ -12,7 +12,7 @@ use starling_core::id::NodeId;
 use starling_core::ring::{slot::Slot, version::VersionedRing};
 use starling_core::stored_value::StoredValue;
 use starling_core::wire::antientropy::AntiEntropyMessage::{PulledRecords, Records};
-use starling_core::wire::client::Answer;
+use starling_core::wire::client::{Answer, Outcome};
 use starling_core::wire::gc::GcMessage::{Agreed, Done, Propose};
 use starling_core::wire::gossip::Body;
 use starling_core::wire::insert::{InsertMessage, InsertMessage::Reply, InsertReply};
@@ -54,9 +54,15 @@ pub(crate) fn is_early_answer(
         Answer::Read(read) if read.replies == [own] => {
             read.values.iter().any(|value| is_early_dot(disk, key, value.dot))
         }
-        // While the write waited for other replicas, GC may have removed the record that this node had synced.
+        // While the write waited for other replicas, GC may have removed the record that this node had synced. A
+        // register may have replaced it too, and then the write does not commit.
         Answer::Written(written) if written.acks.contains(&own) => {
-            written.dot.is_some_and(|dot| is_early_dot(disk, key, dot) && !observer.is_collected(key, dot))
+            let is_register = |stored: StoredValue| stored.open(key).is_ok_and(|record| record.is_register());
+            let is_replaced =
+                || written.outcome == Outcome::Unknown && disk.durable_record(key).is_some_and(is_register);
+            written.dot.is_some_and(|dot| {
+                is_early_dot(disk, key, dot) && !observer.is_collected(key, dot) && !is_replaced()
+            })
         }
         _ => false,
     }
