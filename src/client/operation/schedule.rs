@@ -223,9 +223,11 @@ impl Schedule<'_> {
                 format!("{} did not respond", name_of(self.node_of(*unanswered))),
             ))
         });
+        // A failed condition that does not hold for all attempts does not explain the outcome.
+        let is_beside_the_point = problem.code == Code::BadRequest && !self.is_final;
         Failure {
             outcome: self.attempts.outcome(),
-            problem,
+            problem: unknown_because.clone().filter(|_| is_beside_the_point).unwrap_or(problem),
             unknown_because,
             attempts: self.attempts.count(),
             time_refused_by: self.time_refused_by,
@@ -306,6 +308,15 @@ mod tests {
         assert_eq!(schedule.step(START), Step::GiveUp);
         let failure = schedule.into_failure(&[1, 2], |node| node.to_string());
         assert_eq!((failure.outcome, failure.problem.code), (OperationOutcome::NotApplied, Code::BadKey));
+    }
+
+    #[test]
+    fn unanswered_retry_explains_the_outcome_even_if_the_first_attempt_was_refused() {
+        let mut schedule = started(Effect::Write);
+        schedule.begin(B, None, START);
+        fail(&mut schedule, 1, NotApplied, Code::BadRequest);
+        let failure = schedule.into_failure(&[1, 2], |node| node.to_string());
+        assert_eq!((failure.outcome, failure.problem.code), (OperationOutcome::Unknown, Code::Timeout));
     }
 
     #[test]

@@ -127,7 +127,11 @@ impl AtomicKey {
         // A separate read would have to wait for a pause between this client's own Paxos rounds.
         if self.client.atomic_queues.is_busy(&self.key) {
             let entry = Box::pin(self.update(|entry| entry.clone())).await;
-            return entry.map_err(|error| ReadError::of(error.problem().clone()));
+            return entry.map_err(|error| match error {
+                WriteError::NotApplied { problem } => ReadError::of(problem),
+                // The outcome is that of another call's write in the same batch, so the read can be repeated.
+                WriteError::Unknown(unknown) => ReadError::Unavailable(unknown.problem),
+            });
         }
         let get = self.client.get(&self.key).atomic();
         let reading = get.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
