@@ -59,6 +59,24 @@ fn prefix_deletion_within_a_time_limit_says_where_to_continue() {
 }
 
 #[test]
+fn prefix_deletion_within_a_time_limit_leaves_slow_keys_that_follow_fast_ones() {
+    let cluster = Cluster::start(3, |_, frame| match &frame.request {
+        Request::ListKeys(_) => {
+            let keys = keys((0..1_000).map(|number| format!("k{number:03}")));
+            Reaction::Answer(Answer::Keys(ListedKeys { keys, undecided: vec![], through: None }))
+        }
+        Request::Write(write) if write.key < "k500" => Reaction::Answer(committed(1)),
+        Request::Write(_) => Reaction::Later(Duration::from_secs(1), committed(1)),
+        Request::Insert(_) => Reaction::Answer(refused(Code::BadRequest, "no bulk writes")),
+        _ => Reaction::Answer(value("v")),
+    });
+    let client = cluster.dialled_client(cluster.options());
+    let done = block_on(client.delete_prefix("k").within(Duration::from_secs(6)).into_future()).unwrap();
+    assert!(done.deleted < 1_000);
+    assert_eq!(done.next, Some(format!("k{:03}", done.deleted - 1).into()));
+}
+
+#[test]
 fn requests_for_a_lease_share_a_time_limit() {
     let cluster = Cluster::start(3, |_, _| Reaction::Silence);
     let client = cluster.dialled_client(cluster.options());

@@ -202,11 +202,13 @@ impl DeletePrefix {
             let mut handled = 0;
             while handled < page.keys.len() && (handled == 0 || !self.is_late()) {
                 let group = &page.keys[handled..][..group_keys.min(page.keys.len() - handled)];
-                self.delete_keys(group, &mut done).await?;
-                (handled, group_keys) = (handled + group.len(), group_keys.saturating_add(group.len()));
+                handled += self.delete_keys(group, &mut done).await?;
+                group_keys = group_keys.saturating_add(group.len());
             }
-            done.next =
-                if handled < page.keys.len() { Some(page.keys[handled - 1].clone()) } else { page.next };
+            done.next = match page.keys.get(handled) {
+                Some(_) => page.keys[..handled].last().cloned().or(done.next),
+                None => page.next,
+            };
             if self.is_late() {
                 break;
             }
@@ -214,7 +216,12 @@ impl DeletePrefix {
         Ok(done)
     }
 
-    async fn delete_keys(&self, keys: &[Bytes], done: &mut PrefixDeletion) -> Result<(), DeletePrefixError> {
+    /// Returns how many of the keys, counted from the first, need nothing more. That is all of them, unless it is late.
+    async fn delete_keys(
+        &self,
+        keys: &[Bytes],
+        done: &mut PrefixDeletion,
+    ) -> Result<usize, DeletePrefixError> {
         let cluster = &self.client.cluster;
         let timeout = async {
             match self.ends_at {
@@ -242,8 +249,9 @@ impl DeletePrefix {
             }
         }
         // An operation can be retried only for a limited time.
-        rest.sort_by_key(|key| key.repeats.is_none());
-        self.delete_singly(&rest, w, done).await
+        rest.sort_by_key(|key| (key.repeats.is_none(), key.context.key().clone()));
+        let left = self.delete_singly(&rest, w, done).await?;
+        Ok(keys.iter().take_while(|key| Some(*key) != left).count())
     }
 
     /// Returns the deletes that a bulk write can carry, and the other keys to delete. Keeps no values.
@@ -266,21 +274,24 @@ impl DeletePrefix {
         Ok((plain, others))
     }
 
-    async fn delete_singly(
+    /// Returns the first key that was left for later. Single deletes are slower than bulk writes, so the time that
+    /// earlier groups took says little about them.
+    async fn delete_singly<'a>(
         &self,
-        keys: &[Doomed],
+        keys: &'a [Doomed],
         w: Level,
         done: &mut PrefixDeletion,
-    ) -> Result<(), DeletePrefixError> {
+    ) -> Result<Option<&'a Bytes>, DeletePrefixError> {
         // Start no more deletes after a failure, since each could wait out its whole deadline.
         let has_failed = &AtomicBool::new(false);
-        let deletes = keys.iter().map(|key| async move {
-            if has_failed.load(Ordering::Relaxed) {
+        let deletes = keys.iter().enumerate().map(|(place, key)| async move {
+            let can_be_left = place >= FIRST_GROUP_KEYS && key.repeats.is_none();
+            if has_failed.load(Ordering::Relaxed) || (can_be_left && self.is_late()) {
                 return None;
             }
             Some(self.delete_key(key, w).await.inspect_err(|_| has_failed.store(true, Ordering::Relaxed)))
         });
-        let (mut first_problem, mut unknown) = (None, 0);
+        let (mut first_problem, mut unknown, mut left) = (None, 0, None);
         for (key, result) in keys.iter().zip(self.client.batch(Vec::from_iter(deletes)).await) {
             match result {
                 Some(Ok(is_deleted)) => done.deleted += u64::from(is_deleted),
@@ -288,11 +299,12 @@ impl DeletePrefix {
                     unknown += u64::from(key.repeats.is_some() || matches!(error, WriteError::Unknown(_)));
                     first_problem.get_or_insert_with(|| error.problem().clone());
                 }
-                None => unknown += u64::from(key.repeats.is_some()),
+                None if key.repeats.is_some() => unknown += 1,
+                None => left = left.or(Some(key.context.key())),
             }
         }
         first_problem
-            .map_or(Ok(()), |problem| Err(DeletePrefixError { deleted: done.deleted, unknown, problem }))
+            .map_or(Ok(left), |problem| Err(DeletePrefixError { deleted: done.deleted, unknown, problem }))
     }
 
     /// Returns false if the key stays, because it has had a conditional write since it was read.
