@@ -6,7 +6,7 @@
 //!
 //! A direct read of several keys does not wait: its uncached keys are left for later.
 //!
-//! The node still blocks on a read if a replica's hash differs from the coordinator's, on the first miss after a long run
+//! The node still blocks on a read if a replica's hash differs from the coordinator's, on the first misses after a long run
 //! of hits, and when a request reaches a slot that has not been verified since the start.
 
 mod bulk;

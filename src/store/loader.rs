@@ -141,7 +141,7 @@ pub(super) struct Loader {
     /// The number of the latest bulk load.
     last_bulk: u64,
     /// The number of consecutive requests that were found in memory.
-    hits: u32,
+    hits: u64,
 }
 
 impl Loader {

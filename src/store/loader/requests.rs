@@ -13,9 +13,13 @@ use crate::records::loading::{Loaded, Wanted};
 /// One batch of requests reads at most this many records inline, which limits its time and memory.
 const BATCH_RECORDS_MAX: usize = 512;
 
-/// After this many consecutive cache hits, requests are no longer checked, which saves a lookup for each. The next
+/// After this many consecutive cache hits, most keys are no longer checked, which saves a lookup for each. The next
 /// miss is then read by [`Disk::submit`], and the checks resume.
-const CHECKS_AFTER_MISS: u32 = 100_000;
+const CHECKS_AFTER_MISS: u64 = 100_000;
+
+/// One key in this many is still checked. All keys of a vector are checked before any is read, so a vector of uncached
+/// keys would otherwise be read inline as a whole.
+const SAMPLE_INTERVAL: u64 = 8;
 
 impl Disk {
     /// Whether a request for this key should wait for a load, because it would have to read from the disk. If not,
@@ -24,12 +28,12 @@ impl Disk {
         if self.engine.store().has_read.take() {
             self.loader.hits = 0;
         }
-        if self.loader.hits == CHECKS_AFTER_MISS {
+        self.loader.hits += 1;
+        if self.loader.hits > CHECKS_AFTER_MISS && !self.loader.hits.is_multiple_of(SAMPLE_INTERVAL) {
             return false;
         }
         let slot = Slot::of_key(key);
         if !self.is_miss(slot, key) {
-            self.loader.hits += 1;
             return false;
         }
         self.loader.hits = 0;
