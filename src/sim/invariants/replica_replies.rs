@@ -10,9 +10,10 @@ use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::stored_value::StoredValue;
-use starling_core::time::WallTime;
+use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::direct_read::DirectKey;
+use starling_core::wire::insert::{InsertMessage, InsertReply, InsertedRecord};
 use starling_core::wire::keys::{KeyRange, KeysMessage};
 use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_core::wire::peer::{Purpose, Repetition};
@@ -30,8 +31,8 @@ pub(crate) struct ReplicaReplies {
     /// The operations that this node has told a retry it has pinned, each with its key. The keys of a bulk write share
     /// an operation id, but are pinned separately.
     pinned: BTreeSet<(Bytes, OperationId)>,
-    /// The reasons not to acknowledge each request, as of its first arrival.
-    obstacles: BTreeMap<(NodeId, RequestId), Obstacles>,
+    /// The reasons not to acknowledge each record of a request, as of its first arrival.
+    obstacles: BTreeMap<(NodeId, RequestId, usize), Obstacles>,
     /// When the value of each write must expire, by its client's request.
     expiries: BTreeMap<OperationId, BTreeSet<Option<WallTime>>>,
     /// The keys that this process has written.
@@ -61,18 +62,12 @@ impl ReplicaReplies {
             Input::Peer { from, message: Replicate { request, key, record, purpose, .. } }
                 if *purpose != Purpose::Copy =>
             {
-                let marked = record.operations().iter().map(|mark| mark.operation);
-                let unpinned = marked.filter(|operation| {
-                    self.pinned.contains(&(key.clone(), *operation)) && !record.is_pinned(*operation)
-                });
-                let (key, is_rebuilding) =
-                    (key.clone(), node.slots().status(Slot::of_key(key)) == Rebuilding);
-                // A coordinator that rereads its record sends it under the same id, and the acknowledgement may be for either.
-                let unpinned = Vec::from_iter(unpinned);
-                self.obstacles
-                    .entry((*from, *request))
-                    .and_modify(|first| first.unpinned.retain(|operation| unpinned.contains(operation)))
-                    .or_insert(Obstacles { key, is_rebuilding, unpinned });
+                self.note_obstacles(node, (*from, *request, 0), key, record);
+            }
+            Input::Peer { from, message: Insert(InsertMessage::Replicate { request, records, .. }) } => {
+                for (place, InsertedRecord { key, record, .. }) in records.iter().enumerate() {
+                    self.note_obstacles(node, (*from, *request, place), key, record);
+                }
             }
             Input::Peer { from, message: Keys(KeysMessage::Ask { request, range, digest, .. }) } => {
                 let keys = self.keys.iter().filter(|key| range.contains(key));
@@ -84,6 +79,29 @@ impl ReplicaReplies {
             }
             _ => {}
         }
+    }
+
+    fn note_obstacles(&mut self, node: &Node, id: (NodeId, RequestId, usize), key: &Bytes, record: &Record) {
+        let marked = record.operations().iter().map(|mark| mark.operation);
+        let unpinned = Vec::from_iter(marked.filter(|operation| {
+            self.pinned.contains(&(key.clone(), *operation)) && !record.is_pinned(*operation)
+        }));
+        let (key, is_rebuilding) = (key.clone(), node.slots().status(Slot::of_key(key)) == Rebuilding);
+        // A coordinator that rereads its record sends it under the same id, and the acknowledgement may be for either.
+        self.obstacles
+            .entry(id)
+            .and_modify(|first| first.unpinned.retain(|operation| unpinned.contains(operation)))
+            .or_insert(Obstacles { key, is_rebuilding, unpinned });
+    }
+
+    fn check_ack(&self, node: &Node, disk: &Disk, id: (NodeId, RequestId, usize)) -> Unmet {
+        let Obstacles { key, is_rebuilding, unpinned } = self.obstacles.get(&id)?;
+        if *is_rebuilding && node.slots().status(Slot::of_key(key)) == Rebuilding {
+            return Some("acknowledges a record while it rebuilds the slot");
+        }
+        let is_pinned =
+            |operation: &OperationId| stored(disk, key).is_some_and(|record| record.is_pinned(*operation));
+        unpinned.iter().any(is_pinned).then_some("acknowledges a record that lacks one of its pins")
     }
 
     /// Checks a message to `to`. `request` is the input that it replies to, if that is known.
@@ -103,18 +121,11 @@ impl ReplicaReplies {
                 }),
                 Fetched { record: Some(record), .. },
             ) if record.is_pinned(*operation) => _ = self.pinned.insert((key.clone(), *operation)),
-            (_, Stored { request, .. }) => {
-                let Obstacles { key, is_rebuilding, unpinned } = self.obstacles.get(&(to, *request))?;
-                if *is_rebuilding && node.slots().status(Slot::of_key(key)) == Rebuilding {
-                    return Some("acknowledges a record while it rebuilds the slot");
-                }
-                let is_pinned = |operation: &OperationId| {
-                    stored(disk, key).is_some_and(|record| record.is_pinned(*operation))
-                };
-                return unpinned
-                    .iter()
-                    .any(is_pinned)
-                    .then_some("acknowledges a record that lacks one of its pins");
+            (_, Stored { request, .. }) => return self.check_ack(node, disk, (to, *request, 0)),
+            (_, Insert(InsertMessage::Reply { request, reply: InsertReply::Stored(entries), .. })) => {
+                let mut acknowledged =
+                    entries.iter().enumerate().filter(|(_, at)| **at != Timestamp::default());
+                return acknowledged.find_map(|(place, _)| self.check_ack(node, disk, (to, *request, place)));
             }
             (_, Keys(KeysMessage::Page { request, page, .. })) => {
                 let (range, digest, records) = self.pages.get(&(to, *request))?;
