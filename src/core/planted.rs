@@ -188,6 +188,7 @@ bugs! {
     LateIncrementsDropped,
     LateIncrementsRepeated,
     DeletesReadInEachAttempt,
+    PrefixDeletionOverwritesRegisters,
     SweepSkipsScheduledSlots,
     HintsBeforeTheirHolder,
     DirectReadsBeforeDurable,

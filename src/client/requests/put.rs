@@ -225,6 +225,7 @@ impl Put {
     /// Like [`replacing_current`](Put::replacing_current), but leaves a register that has changed since the read, which may
     /// be a lease by now.
     pub(crate) fn replacing_unless_register(self) -> Put {
+        starling_core::planted!(PrefixDeletionOverwritesRegisters => return self.replacing_current());
         Put { spares_register: true, ..self.replacing_current() }
     }
 

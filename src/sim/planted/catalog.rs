@@ -92,7 +92,7 @@ entries! {
         seen_in: "Riak kv#679",
         profile: profiles::BACKUPS,
         checkers: &[NoLostWrite, OneDotOneValue],
-        budget: 200,
+        budget: 2_000,
     }
     BareWrite {
         name: "the coordinator replicates only the new write, not the merged record",

@@ -1,10 +1,14 @@
 //! Clients that compete for leases. Enabled for some seeds.
+//!
+//! They sometimes store an ordinary value under a lease's name, and clear it with a prefix deletion. That deletion must
+//! not remove a lease which another client has acquired since.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use starling_check::history::LeaseTerm;
 use starling_client::{Acquired, Lease};
+use starling_core::time::Moment;
 
 use super::{Phase, SimClient};
 
@@ -22,6 +26,16 @@ pub(super) async fn run(mut sim: SimClient) {
     while sim.pause(PAUSE_MAX).await {
         // The second lease is rarely used, so that its record may be garbage-collected between two terms.
         let name = Bytes::from(format!("lease {}", u8::from(sim.rng.chance(15))));
+        if sim.rng.chance(50) {
+            let _ = sim.client.put_blind(&name, "no lease").await;
+        } else if sim.rng.chance(500) {
+            // Start on a whole second, to race with the other clients.
+            sim.sleep_until(
+                Moment::default() + Duration::from_secs(sim.now().since(Moment::default()).as_secs() + 1),
+            )
+            .await;
+            let _ = sim.client.delete_prefix(&name).await;
+        }
         if let Some((lease, term)) = acquire(&mut sim, name).await {
             hold(&mut sim, lease, term).await;
         }
@@ -35,6 +49,7 @@ pub(super) async fn run(mut sim: SimClient) {
         if sim.now() + FINAL_WAIT / 2 > until && sim.history().has_time_steps() {
             let _ = sim.client.delete(&name).await;
         }
+        let _ = sim.client.delete_prefix(&name).await;
         if let Some((lease, term)) = acquire(&mut sim, name.clone()).await {
             sim.history().leases_owed -= 1;
             return release(&sim, lease, term).await;

@@ -63,7 +63,14 @@ entries! {
         seen_in: "Starling itself",
         profile: profiles::PAUSED_DELETES,
         checkers: &[NoLostWrite, ExactSiblings],
-        budget: 50,
+        budget: 300,
+    }
+    PrefixDeletionOverwritesRegisters {
+        name: "a prefix deletion removes a lease that was acquired after its read",
+        seen_in: "Starling itself",
+        profile: profiles::PAUSED_MACHINES,
+        checkers: &[Leases],
+        budget: 100,
     }
     LiveMarksEvicted {
         name: "a live sibling loses its mark when the mark leaves the window",
