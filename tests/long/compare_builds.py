@@ -2,6 +2,8 @@
 """Measures Starling binaries side by side, each on fresh labs. Needs Linux.
 
 memory: puts and gets of cached keys, at full load and one at a time.
+gets: gets of cached keys, with 1, 64 and 256 in flight.
+many-keys: an export, a prefix deletion, and a restore of the deleted keys, with --keys keys.
 attempts: the extra attempts that a healthy cluster receives at full load. Needs valkey-benchmark.
 large-values: puts of 256 KiB.
 large-data: puts of --keys keys, against the rate for keys that fit in the cache.
@@ -57,6 +59,22 @@ class Lab:
         self.run(f"{words} --lab lab")
         return time.monotonic() - started
 
+    def costs(self, words):
+        """The command's time, the CPU time of it and all nodes, and its own peak memory in MiB."""
+        nodes_before, started = self.cpu_seconds(), time.monotonic()
+        command = [self.binary, *words.split(), "--lab", "lab"]
+        with subprocess.Popen(command, cwd=self.directory, stdout=subprocess.DEVNULL) as process:
+            peak_kib = 0
+            # `ru_maxrss` would include the memory of this script, from before the `exec`.
+            while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
+                peak_kib = max(peak_kib, peak_memory_kib(process.pid))
+                time.sleep(0.01)
+        (_, status, usage), seconds = ended, time.monotonic() - started
+        if status:
+            raise SystemExit(f"{words} failed")
+        cpu = usage.ru_utime + usage.ru_stime + self.cpu_seconds() - nodes_before
+        return {"s": seconds, "CPU, s": cpu, "client's memory, MiB": peak_kib / 1024}
+
     def bench(self, flags):
         result = json.loads(self.run(f"bench --lab lab --json {flags}"))
         if result["failed"]:
@@ -77,10 +95,21 @@ class Lab:
         series = rf'^starling_requests_total{{operation="{operation}".* (\d+)$'
         return sum(map(int, re.findall(series, metrics, re.MULTILINE)))
 
+    def pids(self):
+        return [json.loads(line)["pid"] for line in self.run("lab --dir lab --json status").splitlines()[:3]]
+
+    def cpu_seconds(self):
+        fields = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self.pids()]
+        return sum(int(stat[11]) + int(stat[12]) for stat in fields) / os.sysconf("SC_CLK_TCK")
+
     def peak_memory_mib(self):
-        pids = [json.loads(line)["pid"] for line in self.run("lab --dir lab --json status").splitlines()[:3]]
-        words = [Path(f"/proc/{pid}/status").read_text().split() for pid in pids]
-        return max(int(status[status.index("VmHWM:") + 1]) for status in words) >> 10
+        return max(map(peak_memory_kib, self.pids())) >> 10
+
+
+def peak_memory_kib(pid):
+    """Zero for a process that has exited."""
+    found = re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+    return int(found[1]) if found else 0
 
 
 @contextmanager
@@ -107,6 +136,33 @@ def memory(binary, options):
             "unloaded get p50, µs": alone["get"]["p50_us"],
             "peak memory, MiB": lab.peak_memory_mib(),
         }
+
+
+def gets(binary, options):
+    with start_lab(binary, options) as lab:
+        lab.bench("--mix get --seconds 1")
+        flags = f"--mix get --no-preload --seconds {options.seconds} --in-flight"
+        return {
+            f"{count} in flight, per s": lab.bench(f"{flags} {count}")["per_second"] for count in [1, 64, 256]
+        }
+
+
+def many_keys(binary, options):
+    write_records(options.scratch, options.keys)
+    with start_lab(binary, options) as lab:
+        lab.timed("import ../records.tsv")
+        lab.timed("backup backups")
+        commands = ["export keys.jsonl", "delete --prefix key: --yes", "restore backups"]
+        return {
+            f"{words.split()[0]}, {name}": cost
+            for words in commands
+            for name, cost in lab.costs(words).items()
+        }
+
+
+def write_records(directory, count):
+    rows = (f"key:{number:08}\t{os.urandom(50).hex()}\n" for number in range(count))
+    (directory / "records.tsv").write_text("key\tvalue\n" + "".join(rows))
 
 
 def attempts(binary, options):
@@ -168,9 +224,7 @@ def slow_disk(binary, options):
 
 
 def restore(binary, options):
-    records = options.scratch / "records.tsv"
-    rows = (f"key:{number:08}\t{os.urandom(50).hex()}\n" for number in range(RESTORED_KEYS))
-    records.write_text("key\tvalue\n" + "".join(rows))
+    write_records(options.scratch, RESTORED_KEYS)
     with start_lab(binary, options) as source:
         imported = source.timed("import ../records.tsv")
         source.timed("backup backups")
@@ -245,6 +299,8 @@ EXPERIMENTS = {
     f.__name__.replace("_", "-"): f
     for f in [
         memory,
+        gets,
+        many_keys,
         attempts,
         large_values,
         large_data,
@@ -284,7 +340,9 @@ def main():
     parser.add_argument("--beside", action="append", default=[], help="another binary, such as a release")
     parser.add_argument("--seconds", type=int, default=60, help="the length of each benchmark")
     parser.add_argument("--rounds", type=int, default=3, help="runs per binary and experiment")
-    parser.add_argument("--keys", type=int, default=1_000_000, help="large-data: the number of keys")
+    parser.add_argument(
+        "--keys", type=int, default=1_000_000, help="large-data, many-keys: the number of keys"
+    )
     options = parser.parse_args()
     binaries = [Path(binary).resolve() for binary in [options.starling, *options.beside]]
     ratios = [f"against {binary.name}" for binary in binaries[1:]]

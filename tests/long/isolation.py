@@ -3,13 +3,16 @@
 
 Three nodes with a small cache hold --keys keys. During each workload, every sync takes 400 ms longer and every read
 from a file 10 ms. One client reads a cached key from n1 alone, so that no other replica can hide a stall.
+In cold-gets, it instead shares a Redis gateway, and so its messages, with clients that read uncached keys.
 """
 
 import argparse
 import base64
 import json
 import os
+import random
 import socket
+import statistics
 import subprocess
 import tempfile
 import time
@@ -20,6 +23,7 @@ from pathlib import Path
 
 from compare_builds import REPOSITORY
 from growth import executable, record
+from redis_load import call_each, connect
 
 SYNC_MICROS, READ_MICROS = 400_000, 10_000
 DISK = """cache_bytes = 16777216
@@ -28,6 +32,8 @@ compact_percent = 150
 compact_floor_bytes = 1048576"""
 # GC leaves a tombstone alone for a minute.
 WAIT_SECONDS_MAX = 150
+# Their values are several times the size of the cache.
+COLD_KEYS = 25_000
 
 
 class Cluster:
@@ -226,9 +232,41 @@ def measure(cluster: Cluster, name: str, options: argparse.Namespace) -> None:
             pass
     result = json.loads(probe.result())
     latencies = [round(result["get"][mark] / 1000) for mark in ["p99_us", "max_us"]]
+    report(cluster, [name, *latencies, result["failed"]], before)
+
+
+def report(cluster: Cluster, cells: list[object], before: list[int]) -> None:
     changes = [now - earlier for now, earlier in zip(cluster.totals(), before, strict=True)]
-    print("|", " | ".join(map(str, [name, *latencies, result["failed"], *changes])), "|", flush=True)
+    print("|", " | ".join(map(str, [*cells, *changes])), "|", flush=True)
     cluster.recover()
+
+
+def measure_cold_gets(cluster: Cluster, options: argparse.Namespace) -> None:
+    values = ((f"cold/{n}", base64.b64encode(os.urandom(3_000)).decode()) for n in range(COLD_KEYS))
+    cluster.run(f"import {cluster.file('cold.tsv', values)}")
+    cluster.spawn("gateway --redis 127.0.0.1:0 --no-auth --log error", "gateway.log", {})
+    log = cluster.directory / "gateway.log"
+    wait_until("the gateway", lambda: "REDIS_URL" in log.read_text())
+    port = int(log.read_text().rsplit(":", 1)[1])
+    probe, cold = [connect(port)], [connect(port) for _ in range(16)]
+    cluster.run("set cached value")
+    before, latencies, failed = cluster.totals(), [], 0
+    cluster.slow_down()
+    until = time.monotonic() + options.seconds
+
+    def read_cold_keys() -> None:
+        while time.monotonic() < until:
+            call_each(cold, [f"STRLEN cold/{random.randrange(COLD_KEYS)}" for _ in cold])
+
+    with ThreadPoolExecutor() as pool:
+        readers = pool.submit(read_cold_keys)
+        while (started := time.monotonic()) < until:
+            failed += call_each(probe, ["STRLEN cached"]) != [":5"]
+            latencies.append(1_000 * (time.monotonic() - started))
+            time.sleep(0.001)
+        readers.result()
+    marks = [round(statistics.quantiles(latencies, n=100)[-1]), round(max(latencies))]
+    report(cluster, ["cold-gets", *marks, failed], before)
 
 
 def main() -> None:
@@ -236,7 +274,8 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="the workloads to run")
+    names = ["cold-gets", *WORKLOADS]
+    add("--only", nargs="+", choices=names, default=names, help="the workloads to run")
     add("--starling", type=executable, default="target/release/starling", help="the binary to measure")
     add("--keys", type=int, default=200_000, help="the number of keys, also in the crowded slot")
     add("--seconds", type=int, default=30, help="the length of each workload")
@@ -247,7 +286,10 @@ def main() -> None:
         cluster.run(f"import {cluster.file('old.tsv', records('old/', options.keys))}")
         print("| next to | p99, ms | slowest, ms | failed | suspicions | KiB read | KiB written |")
         for name in options.only:
-            measure(cluster, name, options)
+            if name in WORKLOADS:
+                measure(cluster, name, options)
+            else:
+                measure_cold_gets(cluster, options)
 
 
 if __name__ == "__main__":
