@@ -113,7 +113,7 @@ pub struct PendingReplicate {
     pub request: RequestId,
     /// The acknowledgement has the context's entry for this actor.
     pub actor: Actor,
-    pub slot: Slot,
+    pub key: Bytes,
     pub purpose: Purpose,
     pub record: Record,
 }

@@ -31,7 +31,7 @@ pub struct FetchUnlessEqual {
 }
 
 /// Sent instead of [`Fetched`](super::peer::PeerMessage::Fetched) when the replica's record has the hash
-/// given in the `Fetch`.
+/// given in the `Fetch`, or equals the register's state that a proposer has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Equal {
     pub request: RequestId,

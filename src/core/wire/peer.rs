@@ -180,7 +180,7 @@ pub enum PeerMessage {
     Keys(#[serde(with = "named")] KeysMessage),
     /// Watches; see [`changes`](super::changes).
     History(#[serde(with = "named")] HistoryMessage),
-    /// Reply to a `Fetch` whose hash matched.
+    /// Reply to a `Fetch` whose hash matched, or the vote for a register's state in a `Replicate`.
     Equal(Equal),
     /// Bulk inserts; see [`insert`](super::insert).
     Insert(InsertMessage),

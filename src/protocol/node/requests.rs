@@ -58,9 +58,8 @@ impl Node {
                 self.counts.replicated += 1;
                 self.antientropy.budget_mut().on_requests(now.monotonic, 1);
                 self.serve(now, (from, request), out, |_, env| {
-                    let pending =
-                        PendingReplicate { from, request, actor, slot: Slot::of_key(&key), purpose, record };
-                    replica::on_replicate(pending, digest, &key, epoch, env);
+                    let pending = PendingReplicate { from, request, actor, key, purpose, record };
+                    replica::on_replicate(pending, digest, epoch, env);
                 })
             }
             PeerMessage::Fetch { request, digest, key, known, wants_time, attempt } => {

@@ -349,9 +349,8 @@ impl Harness {
     pub(super) fn receive(&mut self, from: NodeId, message: PeerMessage) -> Vec<Output> {
         let (request, event) = match message {
             PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose } => {
-                let pending =
-                    PendingReplicate { from, request, actor, slot: Slot::of_key(&key), purpose, record };
-                return self.with_env(|_, env| replica::on_replicate(pending, digest, &key, epoch, env));
+                let pending = PendingReplicate { from, request, actor, key, purpose, record };
+                return self.with_env(|_, env| replica::on_replicate(pending, digest, epoch, env));
             }
             PeerMessage::Fetch { request, digest, key, known: Some(known), wants_time, .. } => {
                 let fetch = FetchUnlessEqual { request, digest, key, known, wants_time };

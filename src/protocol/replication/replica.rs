@@ -8,7 +8,7 @@
 //! also carries the hash of the coordinator's record, and a replica with the same record only confirms that.
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Record, Refusal};
+use starling_core::causality::{Applied, Record, RecordHash, Refusal};
 use starling_core::id::{GcEpoch, Lsn, NodeId, RequestId};
 use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
@@ -32,10 +32,10 @@ use crate::storage::op::{DiskRequest, Stored};
 pub fn on_replicate(
     pending: PendingReplicate,
     digest: SlotDigest,
-    key: &Bytes,
     epoch: GcEpoch,
     env: &mut ReplicationEnv<'_>,
 ) {
+    let key = &pending.key.clone();
     if let Err(reason) = admit_record(digest, key, &pending.record, env) {
         return env.node.send(pending.from, PeerMessage::Refused { request: pending.request, reason });
     }
@@ -64,7 +64,8 @@ pub(super) fn admit_record(
 /// Handles the disk's result of merging a coordinator's record. The acknowledgement is sent once the record
 /// is durable.
 pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env: &mut ReplicationEnv<'_>) {
-    let PendingReplicate { from, request, actor, slot, purpose, record: sent } = pending;
+    let PendingReplicate { from, request, actor, key, purpose, record: sent } = pending;
+    let slot = Slot::of_key(&key);
     let record = match applied.into_record() {
         Ok(record) => record,
         Err(refusal) => {
@@ -82,6 +83,10 @@ pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env:
     }
     let is_register = record.is_register();
     planted!(PlainWritesOfRegisters => let is_register = super::planted::is_own_register(&record, actor));
+    if is_register && purpose != Purpose::Copy && record.is_settled() && record == sent {
+        // A vote for the proposer's state need not repeat that state.
+        return confirm(from, request, slot, record.hash(&key), false, lsn, env);
+    }
     if is_register {
         return send_register(from, request, slot, lsn, record, env);
     }
@@ -191,10 +196,23 @@ pub fn on_fetch_compared(
     if !is_equal {
         return on_fetch(from, request, digest, &key, None, env);
     }
-    let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
-    let reply = EqualReply { hash: known, raised, committed, time: None };
     planted!(DigestConfirmedBeforeDurable => let lsn = Lsn(0));
-    reply_when_durable(lsn, SyncWaiter::Equal { to: from, request, reply, wants_time }, env);
+    confirm(from, request, Slot::of_key(&key), known, wants_time, lsn, env);
+}
+
+/// Replies that the local record has this hash, once it is durable.
+fn confirm(
+    to: NodeId,
+    request: RequestId,
+    slot: Slot,
+    hash: RecordHash,
+    wants_time: bool,
+    lsn: Lsn,
+    env: &mut ReplicationEnv<'_>,
+) {
+    let Reply { raised, committed, .. } = env.node.slots.reply(slot, None);
+    let reply = EqualReply { hash, raised, committed, time: None };
+    reply_when_durable(lsn, SyncWaiter::Equal { to, request, reply, wants_time }, env);
 }
 
 /// The local record, if there is one.

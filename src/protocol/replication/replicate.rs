@@ -132,10 +132,16 @@ impl Replicate {
             // The key has become a register on that replica, perhaps with this write. A retry will find out.
             Event::Fetched { reply, .. } if !self.is_answered => {
                 if let Some(record) = reply.record.filter(Record::is_register) {
-                    self.yield_to(&RecordAtEpoch { record, epoch: reply.raised }, attempt, env);
-                    let message = "the write raced with a conditional write to the same key; try again";
-                    return self.give_up(Problem::new(Code::NotReady, message), attempt, env);
+                    return self.lose_to(&RecordAtEpoch { record, epoch: reply.raised }, attempt, env);
                 }
+            }
+            // The same, if the record was already a register when it was reread.
+            Event::Equal { .. } if !self.is_answered && self.record.is_register() => {
+                return self.lose_to(
+                    &RecordAtEpoch { record: self.record.clone(), epoch: self.epoch },
+                    attempt,
+                    env,
+                );
             }
             Event::MembersChanged if !self.is_answered => self.round.on_members_change(env),
             Event::RingChanged { fresh } | Event::Restarted { fresh } => {
@@ -263,6 +269,17 @@ impl Replicate {
             env.node.merge(DiskPurpose::Repair, &attempt.write.key, theirs.clone());
             self.fallbacks.abandon(&attempt.write.key, &mut env.node);
         }
+    }
+
+    fn lose_to(
+        &mut self,
+        register: &RecordAtEpoch,
+        attempt: &Attempt,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
+        self.yield_to(register, attempt, env);
+        let message = "the write raced with a conditional write to the same key; try again";
+        self.give_up(Problem::new(Code::NotReady, message), attempt, env)
     }
 
     /// Stops counting on a replica, and fails with `problem` if the write needs it.

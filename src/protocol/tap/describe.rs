@@ -220,7 +220,8 @@ pub(super) fn reply(message: &PeerMessage, request: &Description) -> Description
         }
         (PeerMessage::Fetched { record: Some(record), .. }, None) => named("has").with_record(record),
         (PeerMessage::Fetched { record: None, .. }, _) => named("has nothing"),
-        (PeerMessage::Equal(_), _) => named("has the same"),
+        (PeerMessage::Equal(_), ballot @ Some(_)) => Description { ballot, ..named("accepted") },
+        (PeerMessage::Equal(_), None) => named("has the same"),
         (PeerMessage::Refused { .. }, _) => named("refused"),
         (PeerMessage::Forwarded { answer, .. }, _) => response(answer, request.purpose),
         _ => named("ack"),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Change, OperationId, PutKind};
+use starling_core::causality::{Change, OperationId, PutKind, RecordHash};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
@@ -53,6 +53,8 @@ pub(crate) struct Preconditions {
     sent: BTreeMap<RequestId, (Bytes, Sends)>,
     /// For each key, the latest of those requests that each node has served under each digest.
     served: BTreeMap<Bytes, BTreeMap<(NodeId, u64, Service), Moment>>,
+    /// The hashes of the registers' states that this node has sent.
+    proposed: BTreeSet<RecordHash>,
     /// When a request for each key was last forwarded.
     forwarded: BTreeMap<Bytes, Moment>,
     /// When each write arrived, if it must read a majority and has yet to be applied.
@@ -120,6 +122,7 @@ impl Preconditions {
                     Fetched { record: Some(record), .. } if record.is_settled() => {
                         &[Service::Read, Service::Stored]
                     }
+                    Equal(equal) if self.proposed.contains(&equal.hash) => &[Service::Read, Service::Stored],
                     _ => &[Service::Read],
                 };
                 for (service, (at, digest)) in sent.iter().filter(|(service, _)| services.contains(service)) {
@@ -149,6 +152,9 @@ impl Preconditions {
                     Replicate { record, .. } if !record.is_unsettled() => Service::Stored,
                     _ => Service::Read,
                 };
+                if let Replicate { record, .. } = message {
+                    self.proposed.extend(record.is_settled().then(|| record.hash(key)));
+                }
                 self.sent
                     .entry(*request)
                     .or_insert_with(|| (key.clone(), BTreeMap::new()))

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, ConditionalWrite, Decision, Record, Refusal};
+use starling_core::causality::{Applied, ConditionalWrite, Decision, Record, RecordHash, Refusal};
 use starling_core::consensus::Ballot;
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
@@ -50,7 +50,7 @@ const AHEAD_MAX: Duration = Duration::from_secs(10);
 /// ```
 ///
 /// In both phases the proposer sends a record. Each replica merges it, and replies with the merged record
-/// once that is durable.
+/// once that is durable. If that is the proposer's state, the reply has only its hash.
 #[derive(Debug)]
 pub(crate) struct RegisterProposer {
     request: RequestId,
@@ -258,6 +258,7 @@ impl RegisterProposer {
         match event {
             // The local replica reports through `Applied` and `Logged` instead.
             Event::Fetched { from, reply } if from != env.node.id => self.on_reply(from, reply, env),
+            Event::Equal { from, reply } => self.on_vote(from, reply.hash, env),
             Event::Refused { from, reason } => self.on_refusal(from, &reason, env),
             Event::Applied(applied) => self.on_applied(applied, env),
             Event::Logged => self.on_logged(env),
@@ -268,6 +269,14 @@ impl RegisterProposer {
             }
             _ => Step::Pending,
         }
+    }
+
+    /// Handles the hash of a replica's merged record. A late reply to an earlier message has another hash.
+    fn on_vote(&mut self, from: NodeId, hash: RecordHash, env: &mut ReplicationEnv<'_>) -> Step {
+        if matches!(&self.phase, Phase::Accepting { state, .. } if state.hash(&self.key) == hash) {
+            self.round.quorum.accept(from);
+        }
+        self.step(env)
     }
 
     /// Handles a replica's merged record.
