@@ -41,7 +41,7 @@
 //! # Working on Starling
 //!
 //! This package only re-exports the member crates of its workspace, which are in `src/`.
-//! `docs/contributing/architecture.md` describes them. Start reading at `starling_protocol::node::Node`.
+//! `docs/contributing/architecture.md` describes them. Its *Reading order* leads through a put and a get.
 
 #[cfg(feature = "_client")]
 #[doc(inline)]
@@ -60,6 +60,9 @@ pub use {
     starling_check as check, starling_cli as cli, starling_lab as lab, starling_scenario as scenario,
     starling_sim as sim,
 };
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use {starling_disk as disk, starling_server as server, starling_storage as storage};
 
 /// The data model and the wire protocol. With the `server` feature, also the node's state machines.
 #[doc(hidden)]
@@ -67,12 +70,4 @@ pub mod protocol {
     pub use starling_core::*;
     #[cfg(feature = "server")]
     pub use starling_protocol::*;
-}
-
-/// A node and its data directory.
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod server {
-    pub use starling_server::*;
-    pub use starling_store as disk;
 }

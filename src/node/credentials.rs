@@ -18,7 +18,7 @@ pub(crate) fn create_cluster(data: &Path, cluster: &str, name: &str) -> Result<(
         [Grant::peer(cluster_ca::id_of_key(&key)?, name), cluster_ca::create(cluster, 1)?],
     );
     let ca = list.ca().ok_or("the new cluster has no CA")?;
-    let _lock = starling_store::lock_directory(data)?;
+    let _lock = starling_disk::lock_directory(data)?;
     save_credentials(data, &Issued::by_peer(ca, key, &identity, &[])?)?;
     Ok(save_list(data, &list)?)
 }

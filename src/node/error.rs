@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use starling_disk::OpenError;
 use starling_server::RunError;
-use starling_store::OpenError;
 use starling_transport::invitation::JoinError;
 
 /// Why a node did not start, does not serve, or has stopped by itself. The message says what to do.

@@ -9,9 +9,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
+use starling_disk::OpenError;
 use starling_server::access::files::{load_list, save_credentials, save_list};
 use starling_server::config::Settings;
-use starling_store::OpenError;
 use starling_transport::authority::{Issued, cluster_ca};
 use starling_transport::invitation::{Application, Invitation, InviterConnection, JoinError, Welcome};
 use starling_transport::{Identity, Scope, small_file};
@@ -46,7 +46,7 @@ pub(crate) fn accept(
     {
         return Err(format!("the data belongs to node {stored}, not to {name}: leave out --name").into());
     }
-    let _lock = starling_store::lock_directory(data)?;
+    let _lock = starling_disk::lock_directory(data)?;
     let (name, cluster) = (settings.name.or(stored_name), settings.cluster);
     let stored_ids = cluster_id.zip(node_id);
     let application =

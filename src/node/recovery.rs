@@ -16,8 +16,8 @@ use starling_client::{Client, ConnectOptions};
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Name, Stage};
 use starling_core::wire::client::Topology;
+use starling_disk::{LOST_FOLDER_PREFIX, is_node_file};
 use starling_server::{Observer, Recovery, RunError, ServerOptions};
-use starling_store::{LOST_FOLDER_PREFIX, is_node_file};
 
 use crate::error::{Error, ErrorKind};
 use crate::peer::SETTINGS_FILE;

@@ -3,10 +3,10 @@
 use std::error::Error;
 
 use starling_core::ring::entry::Name;
+use starling_disk::OpenError;
 use starling_server::access::files::{LIST_FILE, load_list};
 use starling_server::config::{ServerConfig, Settings};
 use starling_server::{Recovery, ServerOptions, machine};
-use starling_store::OpenError;
 use starling_transport::Credentials;
 use starling_transport::invitation::Invitation;
 

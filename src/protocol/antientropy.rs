@@ -61,7 +61,7 @@ use self::schedule::SessionSchedule;
 use self::tree::SlotSums;
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
-use crate::storage::op::{DiskReply, Page, Stored};
+use starling_storage::op::{DiskReply, Page, Stored};
 
 /// How often to check which peers are reachable.
 const REACHABILITY_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,7 +20,7 @@ use starling_core::wire::peer::Purpose;
 use starling_core::wire::ring::OfferAnswer;
 
 use crate::output::Output;
-use crate::storage::op::{DiskRequest, HashedRecord, MetaEntry, Ticket};
+use starling_storage::op::{DiskRequest, HashedRecord, MetaEntry, Ticket};
 
 /// Why a disk request was made. Determines which handler receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]

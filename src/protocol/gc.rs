@@ -51,7 +51,7 @@ use self::round::{Round, Step};
 use self::sweep::Sweep;
 use crate::peers::Peers;
 use crate::slots::gc::GcTable;
-use crate::storage::op::{DiskReply, DiskRequest};
+use starling_storage::op::{DiskReply, DiskRequest};
 
 /// The maximum [weight](Round::weight) of all concurrent rounds, which bounds how long they can occupy the node.
 /// Running several lets them share a log sync. A round costs each replica two small messages and two syncs.

@@ -23,7 +23,7 @@ use starling_core::wire::gc::GcState;
 use starling_core::wire::gossip::{Cluster, InitialMembers, MemberUpdate};
 
 use crate::membership::{BootstrapPromise, BootstrapVote};
-use crate::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 fn pinned(name: &str) -> Vec<u8> {
     let mut lines = include_str!("../../tests/golden/metadata.hex").lines();

@@ -39,7 +39,7 @@ use starling_core::time::Moment;
 
 use self::holders::HintHolders;
 use self::store::HintStore;
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// Both sides of hinted handoff on one node.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use starling_core::ring::version::VersionedRing;
 use starling_core::wire::client::Request;
 use starling_core::wire::peer::PeerMessage;
 
-use crate::storage::op::DiskReply;
+use starling_storage::op::DiskReply;
 
 /// An event for a [`Node`](crate::node::Node) to handle. Inputs are handled one at a time, and the
 /// node's state changes in that order (Singular Update Queue).

@@ -4,8 +4,8 @@
 //! are returned as plain data ([`output::Output`]). The server and the simulator run the same state machines,
 //! each with its own network, disk and clock.
 //!
-//! Start with [`starling_core::causality`] for the data model, then [`replication`] for quorum reads and
-//! writes. [`node`] connects all the parts.
+//! The *Reading order* in `docs/contributing/architecture.md` leads through a put and a get. [`node`] connects all
+//! the parts.
 
 #[macro_use(planted)]
 extern crate starling_core;
@@ -29,5 +29,4 @@ pub mod replication;
 pub mod reply_budget;
 pub mod ring_change;
 pub mod slots;
-pub mod storage;
 pub mod tap;

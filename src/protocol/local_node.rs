@@ -17,7 +17,7 @@ use crate::output::{Destination, Output};
 use crate::peers::Peers;
 use crate::slots::gc::GcTable;
 use crate::slots::table::{SlotStatus, SlotTable};
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 /// The limit on disk requests and sync waiters, as a multiple of `requests_max`. With three replicas, a
 /// node's disk serves its own clients and those of two other coordinators.

@@ -83,8 +83,8 @@ use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{RingManager, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
-use crate::storage::op::MetaKey;
 use pause_detector::PauseDetector;
+use starling_storage::op::MetaKey;
 pub use start::{Identity, Start, StartError};
 pub use status::ResourceUsage;
 

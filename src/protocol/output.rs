@@ -11,7 +11,7 @@ use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::client::Answer;
 use starling_core::wire::peer::PeerMessage;
 
-use crate::storage::op::{CorruptionKind, DiskRequest, Ticket};
+use starling_storage::op::{CorruptionKind, DiskRequest, Ticket};
 
 /// The recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

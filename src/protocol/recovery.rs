@@ -34,7 +34,7 @@ use self::restart_check::{RestartCheck, Verdict};
 use crate::membership::Membership;
 use crate::output::Notice;
 use crate::slots::table::{SlotEvent, SlotTable};
-use crate::storage::op::CorruptionKind;
+use starling_storage::op::CorruptionKind;
 
 /// The minimum interval between increases of the amnesia generation. Each increase changes the slot digest
 /// (configuration hash) of every slot that this node stores, so every node recomputes those digests and

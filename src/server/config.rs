@@ -19,7 +19,7 @@ use starling_core::config::NodeConfig;
 use starling_core::ring::entry::Name;
 use starling_core::ring::member::{Weight, Zone};
 use starling_core::ring::replicas::Replicas;
-use starling_store::DiskOptions;
+use starling_disk::DiskOptions;
 use starling_transport::Identity;
 use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::pem::holds_private_key;

@@ -21,12 +21,12 @@ use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{Answer, ClientFault, Code, NodeSettings, Problem, Request};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::run_history::RunHistory;
+use starling_disk::{Disk, DiskOptions};
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::output::Output;
 use starling_protocol::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
-use starling_protocol::storage::op::DiskReply;
-use starling_store::{Disk, DiskOptions};
+use starling_storage::op::DiskReply;
 use starling_transport::link::LinkSender;
 use starling_transport::meter::Meter;
 

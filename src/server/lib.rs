@@ -27,7 +27,7 @@ use starling_core::rng::Rng;
 use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_protocol::membership::Recovered;
 use starling_protocol::node::{self, Node, StartError};
-use starling_protocol::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 use starling_transport::certificate::Credentials;
 use starling_transport::endpoint::{Endpoint, EndpointOptions};
 use starling_transport::error::BindError;
@@ -65,7 +65,7 @@ mod upkeep;
 mod version;
 mod waiting_inputs;
 
-use starling_store::{Disk, DiskOptions, OpenError, Poisoned};
+use starling_disk::{Disk, DiskOptions, OpenError, Poisoned};
 
 use clock::Clock;
 pub use clock::follow_clock_offset;
@@ -252,7 +252,7 @@ impl RunError {
     /// Whether the data is lost or untrusted. The node can then be rebuilt from the other replicas.
     #[must_use]
     pub fn is_data_loss(&self) -> bool {
-        use starling_store::OpenError::{CorruptFile, DiskFault, Store, Untrusted};
+        use starling_disk::OpenError::{CorruptFile, DiskFault, Store, Untrusted};
         matches!(
             self,
             RunError::NoData(_)
@@ -453,7 +453,7 @@ pub async fn run(
 
 /// The node and its cluster, as far as a data directory has stored them.
 pub fn stored_identity(data: &Path) -> Result<(Option<node::Identity>, Option<ClusterId>), OpenError> {
-    let meta = starling_store::read_meta(data)?;
+    let meta = starling_disk::read_meta(data)?;
     let own = meta.get(&MetaKey::Identity).and_then(|bytes| codec::decode(bytes).ok());
     let cluster = Recovered::parse(&meta).ok().and_then(|recovered| recovered.cluster);
     Ok((own, cluster.map(|cluster| cluster.id)))

@@ -19,8 +19,8 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{DirectRead, Request};
 use starling_core::wire::direct_read::{self, Skipped};
 use starling_core::wire::peer::PeerMessage;
+use starling_disk::{Disk, Wanted};
 use starling_protocol::input::Input;
-use starling_store::{Disk, Wanted};
 
 use self::bulk::BulkInputs;
 use crate::activity::ClientRequestId;
@@ -178,9 +178,9 @@ fn value_bytes(input: &Input) -> usize {
 mod tests {
     use starling_core::id::SessionId;
     use starling_core::ring::slot::Slot;
-    use starling_protocol::storage::op::{DiskRequest, Ticket};
-    use starling_protocol::storage::store::contract::put;
-    use starling_store::DiskOptions;
+    use starling_disk::DiskOptions;
+    use starling_storage::op::{DiskRequest, Ticket};
+    use starling_storage::store::contract::put;
 
     use super::*;
 

@@ -16,12 +16,12 @@ use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
 use starling_core::wire::history::HistoryQuery;
-use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::log::{Group, LogId, SegmentName};
-use starling_protocol::storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Ticket};
-use starling_protocol::storage::replay::Replay;
-use starling_protocol::storage::store::{MemoryStore, Replacement, Store, sums_of};
-use starling_protocol::storage::suspect_slots::SuspectSlots;
+use starling_storage::engine::Engine;
+use starling_storage::log::{Group, LogId, SegmentName};
+use starling_storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Ticket};
+use starling_storage::replay::Replay;
+use starling_storage::store::{MemoryStore, Replacement, Store, sums_of};
+use starling_storage::suspect_slots::SuspectSlots;
 
 /// The size at which a new segment starts. Small, so that checkpoints and recovery span several segments.
 const SEGMENT_BYTES: usize = 128 << 10;

@@ -27,7 +27,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
-use starling_protocol::storage::op::{DiskReply, DiskRequest, MetaKey, Stored, Ticket};
+use starling_storage::op::{DiskReply, DiskRequest, MetaKey, Stored, Ticket};
 
 use super::host::{self, Host};
 use super::invariants::bounds::Caps;

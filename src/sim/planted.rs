@@ -37,7 +37,7 @@ use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
 use starling_protocol::node::{Node, Start};
 use starling_protocol::output::Destination;
-use starling_protocol::storage::op::{DiskReply, DiskRequest, MetaKey};
+use starling_storage::op::{DiskReply, DiskRequest, MetaKey};
 
 use self::catalog::Entry;
 use self::profiles::ExtraFault;

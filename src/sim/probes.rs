@@ -9,7 +9,7 @@ use starling_core::wire::gossip::{self, Body};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use starling_core::wire::ring::{OfferAnswer, RingMessage};
 use starling_protocol::input::Input;
-use starling_protocol::storage::op::DiskReply;
+use starling_storage::op::DiskReply;
 
 macro_rules! probes {
     ($($name:literal: $message:pat $(if $guard:expr)?,)* ; $($disk_name:literal: $applied:pat $(if $disk_guard:expr)?,)*) => {

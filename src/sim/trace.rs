@@ -16,7 +16,7 @@ use starling_core::wire::direct_read::{Held, Skipped};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
 use starling_core::wire::peer::PeerMessage;
-use starling_protocol::storage::op::{CorruptionKind, DiskReply, Stored};
+use starling_storage::op::{CorruptionKind, DiskReply, Stored};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::options::Recording;

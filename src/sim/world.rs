@@ -58,7 +58,7 @@ use starling_core::time::Moment;
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
 use starling_protocol::output::{Destination, Output};
-use starling_protocol::storage::op::DiskReply;
+use starling_storage::op::DiskReply;
 
 use crate::faults::Fault;
 use crate::host::{self, PerMillisecond};

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
+use starling::disk::{Disk, DiskOptions};
 use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, PutKind, Record};
 use starling::protocol::id::Actor;
 use starling::protocol::ring::slot::Slot;
 use starling::protocol::rng::Rng;
-use starling::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 use starling::protocol::time::{Timestamp, WallTime};
 use starling::protocol::wire::count::Count;
-use starling::server::disk::{Disk, DiskOptions};
+use starling::storage::op::{DiskReply, DiskRequest, Ticket};
 
 /// The allocator of the `starling` binary.
 #[global_allocator]

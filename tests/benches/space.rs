@@ -19,14 +19,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use starling::disk::{Disk, DiskOptions};
 use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, PutKind, VersionVector};
 use starling::protocol::id::{Actor, Lsn};
 use starling::protocol::ring::slot::Slot;
 use starling::protocol::rng::Rng;
-use starling::protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 use starling::protocol::time::{Timestamp, WallTime};
 use starling::protocol::wire::count::Count;
-use starling::server::disk::{Disk, DiskOptions};
+use starling::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 
 fn main() {
     let setting =

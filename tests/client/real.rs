@@ -6,8 +6,8 @@ use std::path::Path;
 use async_std::channel::{Sender, bounded};
 use async_std::task::JoinHandle;
 use starling::client::{Fault, Reading, Scope};
+use starling::disk::DiskOptions;
 use starling::protocol::config::NodeConfig;
-use starling::server::disk::DiskOptions;
 use starling::server::{RunError, ServerOptions, run};
 
 use super::*;

@@ -46,7 +46,7 @@ fn unsafe_code_is_allowed_only_to_export_symbols() {
         assert!(!code(&text).any(|(_, code)| code.contains("unsafe {")), "{path} has an unsafe block");
         allowed.extend(code(&text).filter(|(_, code)| code.contains("unsafe_code")).map(|_| path.clone()));
     }
-    assert_eq!(allowed, ["src/course/wasm.rs", "src/store/sled/durability.rs"]);
+    assert_eq!(allowed, ["src/course/wasm.rs", "src/disk/sled/durability.rs"]);
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn deterministic_modules_use_no_platform_dependent_floats() {
     let banned =
         [".ln()", ".exp()", ".sqrt()", ".powf(", ".powi(", ".log2()", ".log10()", ".sin()", ".cos()"];
     let mut found = Vec::new();
-    for folder in ["src/core", "src/protocol", "src/check", "src/sim"] {
+    for folder in ["src/core", "src/protocol", "src/storage", "src/check", "src/sim"] {
         for (path, text) in sources(folder) {
             for (line, code) in code(&text) {
                 if let Some(name) = banned.iter().find(|name| code.contains(**name)) {

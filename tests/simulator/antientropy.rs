@@ -31,10 +31,10 @@ use starling_core::time::Now;
 use starling_protocol::antientropy::{AntiEntropy, Effect};
 use starling_protocol::membership::{NodeTime, ReportedTime, TimeSource};
 use starling_protocol::peers::Peers;
-use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::log::{LogId, Scanner};
-use starling_protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
-use starling_protocol::storage::store::MemoryStore;
+use starling_storage::engine::Engine;
+use starling_storage::log::{LogId, Scanner};
+use starling_storage::op::{DiskReply, DiskRequest, Stored, Ticket};
+use starling_storage::store::MemoryStore;
 
 fn entry(id: NodeId, incarnation: u64) -> Entry {
     Entry {

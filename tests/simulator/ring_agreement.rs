@@ -18,7 +18,7 @@ use starling_core::wire::boot::LogProgress;
 use starling_core::wire::ring::RingMessage;
 
 use starling_protocol::ring_change::{Agreement, Effect, PersistToken, SavedRing};
-use starling_protocol::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 /// The number of potential members. The first three are the initial members.
 const NODES: u64 = 6;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use starling::server::disk::{Disk, DiskOptions};
+use starling::disk::{Disk, DiskOptions};
 
 /// Opens `data` in the current directory, and prints the result.
 #[allow(unsafe_code, reason = "exports a symbol; there is no unsafe block")]

@@ -9,7 +9,7 @@ use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, Item, SESSION_MESSAGE_BYTES_MAX};
 
 use crate::repair_budget::RepairBudget;
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 /// Keys per page of a listing.
 const PAGE_KEYS: usize = 256;

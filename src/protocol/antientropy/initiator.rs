@@ -33,7 +33,7 @@ use super::env::{AntiEntropyEnv, Token};
 use super::listing::{Listing, ListingProgress, items};
 use super::request::{PendingRequest, Retries};
 use super::tree::{SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits};
-use crate::storage::op::{DiskRequest, Page, Stored};
+use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// How long to wait for writes in flight: twice a coordinator's retransmission timeout.
 pub(super) const SETTLE_DELAY: Duration = Duration::from_millis(500);

@@ -7,7 +7,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::antientropy::Item;
 
 use super::env::{AntiEntropyEnv, Token};
-use crate::storage::op::{Page, Stored};
+use starling_storage::op::{Page, Stored};
 
 /// A listing in progress.
 #[derive(Debug)]

@@ -64,7 +64,7 @@ use super::rebuild_pulls::PageSize;
 use super::rebuild_source::{Context, RebuildSource, SlotComparison, Step};
 use super::tree::SlotSums;
 use crate::slots::table::SlotStatus;
-use crate::storage::op::Page;
+use starling_storage::op::Page;
 
 /// Pulls stop briefly while the next slots are compared. A longer gap means that the rebuild is stuck.
 const PULL_GAP_MAX: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ use super::rebuild_pulls::{PULLS_MAX, PageSize};
 use super::tree::{SlotSums, full_record_hash};
 use crate::repair_budget::BURST;
 use crate::slots::table::SlotStatus;
-use crate::storage::op::{DiskRequest, Page, Stored};
+use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// The longest pause between two pages for one peer, which is less than the time after which it resends a request.
 const PAUSE_MAX: Duration = Duration::from_millis(250);

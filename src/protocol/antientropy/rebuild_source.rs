@@ -17,7 +17,7 @@ use super::listing::{Listing, ListingProgress};
 use super::rebuild_pulls::Pulls;
 use super::request::{PendingRequest, Retries};
 use super::tree::{SlotSums, full_record_hash};
-use crate::storage::op::{DiskRequest, Page};
+use starling_storage::op::{DiskRequest, Page};
 
 /// Slots per comparison message: about ten kilobytes.
 const SLOTS_PER_MESSAGE: usize = 1_024;

@@ -22,7 +22,7 @@ use super::env::{AntiEntropyEnv, Token};
 use super::initiator::RANGES_PER_MESSAGE;
 use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits};
-use crate::storage::op::{DiskRequest, Page, Stored};
+use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// If the initiator sends no request for this long, another peer may start a session.
 const INITIATOR_TIMEOUT: Duration = Duration::from_secs(2);

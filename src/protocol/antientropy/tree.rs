@@ -19,7 +19,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::antientropy::{ContentHash, Salt, ShortHash};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::storage::sums::SlotSum;
+use starling_storage::sums::SlotSum;
 
 /// The depths of the tree's levels, in prefix bits. The last level is the slots.
 const LEVELS: [u32; 3] = [4, 9, 14];

@@ -18,7 +18,7 @@ use starling_core::time::{Moment, WallTime};
 use super::reader::SlotReader;
 use super::round::{scan_interval, time_until_aged, time_until_old_enough};
 use super::{Effect, GcEnv};
-use crate::storage::op::{DiskReply, DiskRequest, Stored};
+use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Keys per page, which limits how many deletes start at once.
 const PAGE_KEYS: usize = 64;

@@ -6,7 +6,7 @@ use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::gc::{CertifiedKey, GcMessage};
 
-use crate::storage::op::Stored;
+use starling_storage::op::Stored;
 
 /// This node's agreement to a round, until it is durable.
 ///

@@ -8,7 +8,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::WallTime;
 
 use super::READ_BYTES;
-use crate::storage::op::{DiskRequest, DueQuery, Page, Stored};
+use starling_storage::op::{DiskRequest, DueQuery, Page, Stored};
 
 /// The position in a slot.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use starling_core::wire::gc::{CertifiedKey, GcCause, GcMessage, Obstacle};
 
 use super::reader::SlotReader;
 use super::{Effect, GcEnv, READ_BYTES};
-use crate::storage::op::{DiskRequest, DuePage, Stored};
+use starling_storage::op::{DiskRequest, DuePage, Stored};
 
 /// Keys per round, and per page of the slot.
 pub(super) const KEYS_MAX: usize = 256;

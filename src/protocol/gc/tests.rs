@@ -17,11 +17,11 @@ use starling_core::time::Timestamp;
 use super::*;
 use crate::membership::testing::active_entry;
 use crate::membership::{NodeTime, ReportedTime, TimeSource};
-use crate::storage::engine::Engine;
-use crate::storage::log::{LogId, Scanner};
-use crate::storage::op::{DiskRequest, Stored, Ticket};
-use crate::storage::store::MemoryStore;
 use starling_core::time::Now;
+use starling_storage::engine::Engine;
+use starling_storage::log::{LogId, Scanner};
+use starling_storage::op::{DiskRequest, Stored, Ticket};
+use starling_storage::store::MemoryStore;
 
 /// The time when a test begins, in milliseconds. All operations started some time before.
 const BEGIN: u64 = 10_000_000;

@@ -15,7 +15,7 @@ use starling_core::wire::peer::PeerMessage;
 use super::suspects::Suspects;
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::LocalNode;
-use crate::storage::op::{DiskRequest, MetaEntry, MetaKey};
+use starling_storage::op::{DiskRequest, MetaEntry, MetaKey};
 
 /// How often holders are polled with `AskHints` to see whether they still hold hints.
 const ASK_EVERY: Duration = Duration::from_secs(10);

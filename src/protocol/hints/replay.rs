@@ -12,7 +12,7 @@ use starling_core::wire::peer::{PeerMessage, Purpose};
 use super::env::HintsEnv;
 use super::store::{self, Delivery, HintKey};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::storage::op::{DiskReply, DiskRequest, Stored};
+use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// The initial delay before resending a hint to replicas that have not acknowledged it. It doubles with each
 /// attempt.

@@ -12,8 +12,8 @@ use starling_core::time::Moment;
 use super::comparison;
 use super::env::HintsEnv;
 use crate::disk_tracker::DiskPurpose;
-use crate::storage::op::{DiskReply, DiskRequest, Page, Stored};
-use crate::storage::sums::SlotSum;
+use starling_storage::op::{DiskReply, DiskRequest, Page, Stored};
+use starling_storage::sums::SlotSum;
 
 /// The number of slots whose checksums are read per disk request.
 const SLOTS_PER_REQUEST: u16 = 1_024;

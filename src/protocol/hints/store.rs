@@ -17,7 +17,7 @@ use super::env::HintsEnv;
 use super::scan::HintScan;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
-use crate::storage::op::{DiskRequest, MetaEntry, MetaKey};
+use starling_storage::op::{DiskRequest, MetaEntry, MetaKey};
 
 /// The approximate memory overhead of one hint, in addition to its key and record.
 const MEMORY_OVERHEAD_BYTES: u64 = 400;

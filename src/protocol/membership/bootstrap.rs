@@ -20,7 +20,7 @@ use super::env::Env;
 use super::format::write;
 use super::persistence::{MetadataWriter, WritePurpose};
 use crate::output::Destination;
-use crate::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 /// The state of a node that has no cluster yet.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use starling_core::wire::boot::BootRecord;
 use starling_core::wire::gossip::Gossip;
 
 use crate::output::{Destination, Notice};
-use crate::storage::op::MetaEntry;
+use starling_storage::op::MetaEntry;
 
 /// Identifies one [`Effect::Persist`] until it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

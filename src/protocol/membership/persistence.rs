@@ -17,7 +17,7 @@ use super::env::Env;
 use super::format::write;
 use super::runs::Runs;
 use super::table::MemberTable;
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The maximum number of members, and of boot records, in one background write of the member table.
 const TABLE_ENTRIES_PER_WRITE: usize = 256;

@@ -13,7 +13,7 @@ use starling_core::wire::gossip::{ADDRESSES_MAX, Cluster, MemberUpdate};
 use super::bootstrap::BootstrapVote;
 use super::format::{RecoverError, read, write};
 use super::runs::OwnBootRecord;
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The durable state of a node's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -24,7 +24,7 @@ use super::effect::Effect;
 use super::env::Env;
 use super::format::write;
 use super::table::MemberTable;
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// How many members are sent a boot claim at a time. Each claim may need a TLS handshake.
 pub(crate) const CLAIMS_PER_BATCH: usize = 64;

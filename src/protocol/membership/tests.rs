@@ -21,7 +21,7 @@ use starling_core::wire::gossip::{Body, Cluster, Gossip, InitialMembers, MemberU
 use super::testing::{address_of, entry, update};
 use super::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
 use crate::output::{Destination, Notice};
-use crate::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 const OWN: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);

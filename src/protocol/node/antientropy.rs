@@ -15,7 +15,7 @@ use crate::disk_tracker::DiskPurpose;
 use crate::membership::Membership;
 use crate::output::Output;
 use crate::recovery::Event;
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 impl Node {
     pub(super) fn on_antientropy_message(

@@ -19,8 +19,8 @@ use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, offers};
 use crate::replication::reads::direct_read;
 use crate::replication::replica::{self, ReadResult};
-use crate::storage::op::DiskReply;
 use crate::{recovery, ring_change};
+use starling_storage::op::DiskReply;
 
 impl Node {
     pub(super) fn on_disk(&mut self, now: Now, reply: DiskReply, out: &mut Vec<Output>) {

@@ -19,7 +19,7 @@ use crate::repair_budget::LISTED_PER_KEY;
 use crate::replication::env::{DrivenGcRounds, Origin};
 use crate::replication::operation::Event;
 use crate::slots::table::SlotStatus;
-use crate::storage::op::{DiskReply, Stored};
+use starling_storage::op::{DiskReply, Stored};
 
 /// The maximum number of hint holders that this node names as the reason when it declines a GC round.
 const HOLDERS_NAMED_MAX: usize = 8;

@@ -6,7 +6,7 @@ use super::Node;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::output::{Output, Suspension};
 use crate::recovery::{Effect, Event, Recovery, RecoveryEnv, slots_to_rebuild};
-use crate::storage::op::{DiskRequest, MetaKey};
+use starling_storage::op::{DiskRequest, MetaKey};
 
 impl Node {
     /// The recovery state machine and the node state that it reads.

@@ -17,7 +17,7 @@ use crate::output::{Notice, Output, Suspension};
 use crate::recovery::Event;
 use crate::replication::ranges::offers;
 use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 impl Node {
     /// The ring version in effect on this node; `None` until it belongs to a cluster.

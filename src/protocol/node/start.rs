@@ -29,7 +29,7 @@ use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{RingManager, SavedRing, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
-use crate::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 /// A node that recovers from a lost disk picks an incarnation at least this far above the last one that the
 /// other members have seen from it. No node is expected to restart this often without any member noticing.

@@ -23,7 +23,7 @@ use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
 use super::*;
 use crate::output::Destination;
 use crate::slots::table::SlotStatus;
-use crate::storage::op::{CorruptionKind, DiskReply, DiskRequest, Stored, Ticket};
+use starling_storage::op::{CorruptionKind, DiskReply, DiskRequest, Stored, Ticket};
 
 const WALL: WallTime = WallTime(1_000_000_000);
 const PEER: NodeId = NodeId(42);

@@ -49,7 +49,7 @@ use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
 use crate::slots::gc::GcTable;
 use crate::slots::table::{SlotEvent, SlotTable};
-use crate::storage::op::{DiskRequest, MetaKey, Ticket};
+use starling_storage::op::{DiskRequest, MetaKey, Ticket};
 
 /// The node under test.
 pub(super) const OWN: NodeId = NodeId(1);

@@ -24,7 +24,7 @@ use super::retries::pins;
 use crate::disk_tracker::{DiskPurpose, EqualReply, PendingReplicate, Reply, SyncWaiter};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::slots::table::SlotStatus;
-use crate::storage::op::{DiskRequest, Stored};
+use starling_storage::op::{DiskRequest, Stored};
 
 /// Merges a coordinator's record into the local store. Timestamps ahead of this node's clock are accepted,
 /// because merging never compares the clocks of different actors. Refusing them would block the keys that a fast

@@ -19,7 +19,7 @@ use self::insert_acks::PendingAcks;
 use self::keyed_reads::KeyedReads;
 use self::latency::PeerLatencies;
 use crate::disk_tracker::PendingDirectRead;
-use crate::storage::op::HashedRecord;
+use starling_storage::op::HashedRecord;
 
 /// The state that all writes on a node share.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use starling_core::time::Moment;
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::ring::{GenerationDigest, RingMessage};
 
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// How often a node gossips its latest version number, so that a node that missed a version soon finds out.
 const GOSSIP_PERIOD: Duration = Duration::from_secs(1);

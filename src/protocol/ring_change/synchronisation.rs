@@ -13,7 +13,7 @@ use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::count::Count;
 
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// Tracks how far this node has copied and synchronised the slots that a ring change affects.
 ///

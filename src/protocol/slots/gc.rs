@@ -13,7 +13,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::gc::GcState;
 
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The GC epochs of every slot that has been through a round: one Generation Clock per slot (*Patterns of
 /// Distributed Systems*).

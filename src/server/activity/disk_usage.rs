@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_core::wire::activity::{Activity, DiskSample, KEY_BYTES_MAX};
-use starling_store::Sample;
+use starling_disk::Sample;
 
 use super::keys::{highest, truncated};
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
-use starling_store::DiskOptions;
+use starling_disk::DiskOptions;
 use starling_transport::address::{HTTP_PORT, METRICS_PORT, NODE_PORT, REDIS_PORT};
 
 use super::table_macros::{settings_table, tuning_table};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::activity::{Activity, ActivityRequest};
+use starling_disk::Sample;
 use starling_protocol::replication::env::Origin;
 use starling_protocol::replication::wait::Wait;
-use starling_store::Sample;
 
 use super::{Driver, DriverState};
 use crate::activity::disk_usage;

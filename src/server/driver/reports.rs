@@ -7,7 +7,7 @@ use prometheus::proto::MetricFamily;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{NodeSettings, Status};
 use starling_core::wire::count::Count;
-use starling_store::{Disk, SyncTimes};
+use starling_disk::{Disk, SyncTimes};
 
 use super::disk_health::SLOW_SYNC;
 use super::{Driver, DriverState};

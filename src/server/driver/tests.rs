@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use starling_core::config::NodeConfig;
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
-use starling_store::DiskOptions;
+use starling_disk::DiskOptions;
 use starling_transport::authority::Authority;
 use starling_transport::endpoint::{Endpoint, EndpointOptions};
 

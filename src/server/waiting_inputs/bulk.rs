@@ -11,8 +11,8 @@ use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
+use starling_disk::{Disk, Wanted};
 use starling_protocol::input::Input;
-use starling_store::{Disk, Wanted};
 
 use super::{INPUT_BYTES, Waiting};
 
@@ -124,7 +124,7 @@ fn value_bytes(input: &Input) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use starling_store::DiskOptions;
+    use starling_disk::DiskOptions;
 
     use super::*;
 

@@ -8,9 +8,9 @@ use starling_core::id::Lsn;
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
-use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::op::{DiskReply, DiskRequest, MetaKey, Stored, Ticket};
-use starling_protocol::storage::store::{MemoryStore, Store};
+use starling_storage::engine::Engine;
+use starling_storage::op::{DiskReply, DiskRequest, MetaKey, Stored, Ticket};
+use starling_storage::store::{MemoryStore, Store};
 
 use super::{Content, Disk, all_slots};
 

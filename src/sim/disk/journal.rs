@@ -6,9 +6,9 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_protocol::membership::Recovered;
-use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::op::{DiskRequest, MetaKey};
-use starling_protocol::storage::store::MemoryStore;
+use starling_storage::engine::Engine;
+use starling_storage::op::{DiskRequest, MetaKey};
+use starling_storage::store::MemoryStore;
 
 use super::{Content, Disk};
 

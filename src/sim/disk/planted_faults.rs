@@ -4,10 +4,10 @@ use bytes::Bytes;
 use starling_core::planted::{self, Planted};
 use starling_core::rng::Rng;
 use starling_core::stored_value::StoredValue;
-use starling_protocol::storage::engine::{Engine, FlushBatch};
-use starling_protocol::storage::log::Scanner;
-use starling_protocol::storage::store::{MemoryStore, Replacement, Store};
-use starling_protocol::storage::sums;
+use starling_storage::engine::{Engine, FlushBatch};
+use starling_storage::log::Scanner;
+use starling_storage::store::{MemoryStore, Replacement, Store};
+use starling_storage::sums;
 
 use super::{Content, Disk, all_slots};
 

@@ -1,6 +1,6 @@
 use starling_core::planted::{self, Planted};
-use starling_protocol::storage::op::{Stored, Ticket};
-use starling_protocol::storage::store::contract;
+use starling_storage::op::{Stored, Ticket};
+use starling_storage::store::contract;
 
 use super::*;
 

@@ -21,7 +21,7 @@ use starling_core::wire::ring::{OfferAnswer, RingMessage};
 use starling_core::wire::{changes::HistoryMessage, gc::GcState, history::HistoryReply, keys::KeysMessage};
 use starling_protocol::node::{Node, Start};
 use starling_protocol::output::{Notice, Output};
-use starling_protocol::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 use crate::disk::Disk;
 use crate::observer::Observer;

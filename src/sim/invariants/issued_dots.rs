@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::causality::{Change, Dot, Record};
-use starling_protocol::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 /// All dots of a run: the host that issued each, and its key and value.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::causality::{Dot, Record};
 use starling_core::time::{Moment, WallTime};
-use starling_protocol::storage::op::MetaKey::*;
+use starling_storage::op::MetaKey::*;
 
 use crate::host::Host;
 

@@ -21,7 +21,7 @@ use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::slots::table::SlotStatus::{Closed, Readable};
-use starling_protocol::storage::op::{DiskRequest, MetaKey};
+use starling_storage::op::{DiskRequest, MetaKey};
 
 use crate::host::Host;
 use crate::trace::key_of_request;

@@ -20,7 +20,7 @@ use starling_core::wire::peer::{Purpose, Repetition};
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::slots::table::SlotStatus::Rebuilding;
-use starling_protocol::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 use super::preconditions::Unmet;
 use crate::disk::Disk;

@@ -2,7 +2,7 @@
 //! other nodes.
 
 use starling_core::causality::{Applied, Change};
-use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
+use starling_storage::op::{DiskReply, DiskRequest, Ticket};
 
 use super::{DiskOperation, Observer};
 use crate::invariants::honest_contexts::{ExecutedWrite, RecordSummary};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_core::causality::VersionVector;
 use starling_core::id::{Lsn, NodeId};
 use starling_core::ring::slot::Slot;
-use starling_protocol::storage::op::Ticket;
+use starling_storage::op::Ticket;
 
 use super::reads::Reads;
 use super::{DiskOperation, ObservedHost, Observer, RecordSummary};

@@ -9,7 +9,7 @@ use starling_core::id::{GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, ReadAnswer, Request};
 use starling_core::wire::digest_read::Equal;
-use starling_protocol::storage::op::Ticket;
+use starling_storage::op::Ticket;
 
 use super::ContextSecret;
 use crate::invariants::read_replies::Replies;

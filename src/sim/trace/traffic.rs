@@ -8,7 +8,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::peer::PeerMessage;
-use starling_protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
+use starling_storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 
 use super::super::host;
 use super::super::options::Recording;

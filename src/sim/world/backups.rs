@@ -24,7 +24,7 @@ use starling_protocol::membership::Recovered;
 use starling_protocol::node::Node;
 use starling_protocol::output::Output;
 use starling_protocol::ring_change::SavedRing;
-use starling_protocol::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 use super::cluster::Cluster;
 use super::dependencies::{Cause, Dependency};

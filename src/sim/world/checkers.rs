@@ -15,7 +15,7 @@ use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::output::Output;
-use starling_protocol::storage::op::{DiskRequest, Ticket};
+use starling_storage::op::{DiskRequest, Ticket};
 
 use super::output_checks::OutputChecks;
 use crate::disk::Disk;

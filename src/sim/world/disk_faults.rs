@@ -10,7 +10,7 @@ use bytes::Bytes;
 use starling_check::history::LostDisk;
 use starling_core::causality::Record;
 use starling_core::ring::slot::Slot;
-use starling_protocol::storage::op::{DiskReply, MetaKey};
+use starling_storage::op::{DiskReply, MetaKey};
 
 use super::cluster::Cluster;
 use super::event_queue::Event;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_core::id::Lsn;
-use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
+use starling_storage::op::{DiskReply, DiskRequest, Ticket};
 
 use super::cluster::Cluster;
 use super::event_queue::Event;

@@ -29,7 +29,7 @@ use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::output::{Destination, Notice, Output};
-use starling_protocol::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 use super::backups::{Backups, Dependent};
 use super::clients::Clients;

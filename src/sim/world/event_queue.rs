@@ -8,7 +8,7 @@ use starling_core::id::{NodeId, SessionId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::peer::PeerMessage;
-use starling_protocol::storage::op::{DiskRequest, Ticket};
+use starling_storage::op::{DiskRequest, Ticket};
 
 use super::duplicates::DuplicateEvent;
 use crate::platform::Connection;

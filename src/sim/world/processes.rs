@@ -10,7 +10,7 @@ use std::time::Duration;
 use starling_core::codec;
 use starling_protocol::node::{Identity, Node};
 use starling_protocol::output::{Notice, Output};
-use starling_protocol::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 use super::backups::Backups;
 use super::cluster::Cluster;

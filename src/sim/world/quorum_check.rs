@@ -15,7 +15,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_protocol::node::Node;
 use starling_protocol::slots::table::SlotStatus;
-use starling_protocol::storage::op::Stored;
+use starling_storage::op::Stored;
 
 use super::cluster::Cluster;
 use crate::host;

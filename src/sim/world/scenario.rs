@@ -19,7 +19,6 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem, RingRequest};
 use starling_core::wire::insert::Insertion;
-use starling_protocol::storage::op::Stored;
 use starling_scenario::command::{Command, WAIT_DEFAULT};
 use starling_scenario::explain::Replica;
 use starling_scenario::link_faults::LinkFaults;
@@ -28,6 +27,7 @@ use starling_scenario::script::{DiskState, SimFault};
 use starling_scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
 use starling_scenario::zones::Zones;
 use starling_scenario::{Outcome, Scenario, clients, run_on};
+use starling_storage::op::Stored;
 
 use super::recorder::Recorder;
 use super::{BOOTSTRAP_MAX, Event, RECOVERY_MAX, World, disk_faults};

@@ -9,7 +9,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
-use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
+use starling_storage::op::{DiskReply, DiskRequest, Ticket};
 
 use super::cluster::Cluster;
 use super::event_queue::Event;

@@ -7,7 +7,7 @@ use starling_check::history::{Action, Ending, Operation};
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
-use starling_protocol::storage::op::{CorruptionKind, DiskReply};
+use starling_storage::op::{CorruptionKind, DiskReply};
 
 use super::event_queue::FaultEnd;
 use super::*;

@@ -18,7 +18,7 @@ use starling_core::wire::peer::PeerMessage;
 use starling_protocol::membership::testing::{address_of, entry_at};
 use starling_protocol::membership::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
 use starling_protocol::output::{Destination, Notice};
-use starling_protocol::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 enum Event {
     Deliver { from: NodeId, to: NodeId, message: Gossip },

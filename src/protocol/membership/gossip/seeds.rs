@@ -8,7 +8,7 @@ use crate::membership::effect::Effect;
 use crate::membership::env::Env;
 use crate::membership::persistence::{MetadataWriter, WritePurpose};
 use crate::membership::table::SMALL_CLUSTER_MAX;
-use crate::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 /// The chance, per mille, that a round also sends the member table's hash to a seed.
 const SEED_DIGEST_PER_MILLE: u32 = 100;

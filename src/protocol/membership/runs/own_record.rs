@@ -6,7 +6,7 @@ use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::run_history::EARLIER_RUNS_MAX;
 
 use crate::membership::format::write;
-use crate::storage::op::{MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The boot claim of one run of this node. It is made durable together with the incarnation, before the node
 /// sends anything. The second field is its

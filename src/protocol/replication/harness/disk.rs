@@ -15,8 +15,8 @@ use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, offers};
 use crate::replication::reads::direct_read;
 use crate::replication::replica::{self, ReadResult};
-use crate::storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
-use crate::storage::sums::SlotSum;
+use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
+use starling_storage::sums::SlotSum;
 
 impl Harness {
     /// Executes all queued disk requests without syncing the log.

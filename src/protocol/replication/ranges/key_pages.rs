@@ -10,7 +10,7 @@ use starling_core::wire::peer::PeerRefusal;
 
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::replication::env::ReplicationEnv;
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 /// Reads a page of the local index for a coordinator, which may be this node.
 ///

@@ -7,7 +7,7 @@ use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::replica::{check_request, reply_when_durable};
 use crate::slots::table::SlotStatus;
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 /// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
 pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, env: &mut ReplicationEnv<'_>) {

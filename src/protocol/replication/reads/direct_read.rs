@@ -38,7 +38,7 @@ use crate::replication::request::check_key;
 use crate::replication::state::Vector;
 use crate::replication::time::Dispute;
 use crate::slots::table::SlotStatus;
-use crate::storage::op::{DiskRequest, HashedRecord};
+use starling_storage::op::{DiskRequest, HashedRecord};
 
 /// The limit on the records in the reply to a vector of several keys.
 const REPLY_BYTES_MAX: usize = 128 << 10;

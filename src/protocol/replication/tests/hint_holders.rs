@@ -13,7 +13,7 @@ use starling_core::wire::client::{Request, Write};
 use super::*;
 use crate::hints::holders::HintHolders;
 use crate::replication::harness::*;
-use crate::storage::op::MetaKey;
+use starling_storage::op::MetaKey;
 
 /// A put that starts at the harness's current time.
 fn put_now(harness: &Harness, nonce: u64) -> Request {

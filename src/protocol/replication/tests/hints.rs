@@ -13,7 +13,7 @@ use super::*;
 use crate::hints::store::is_replay;
 use crate::output::{Destination, Output};
 use crate::replication::harness::*;
-use crate::storage::op::{DiskRequest, MetaKey};
+use starling_storage::op::{DiskRequest, MetaKey};
 
 const REPLAY_EVERY: Duration = Duration::from_millis(100);
 

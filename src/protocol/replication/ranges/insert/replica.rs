@@ -12,7 +12,7 @@ use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::replica::{admit_record, check_ack, check_request, on_durable};
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 /// Handles a probe, which asks which of the keys are absent here. The coordinator may be this node.
 pub fn on_probe(

@@ -10,7 +10,7 @@ use super::*;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::output::{Destination, Output};
 use crate::replication::harness::{B, C, Harness, OWN, key};
-use crate::storage::op::Ticket;
+use starling_storage::op::Ticket;
 
 fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
     let keys = keys.iter().map(|(key, state)| (Bytes::from_static(key.as_bytes()), *state)).collect();

@@ -5,7 +5,7 @@ use starling_core::wire::history::HistoryQuery;
 
 use crate::disk_tracker::DiskPurpose;
 use crate::replication::env::ReplicationEnv;
-use crate::storage::op::DiskRequest;
+use starling_storage::op::DiskRequest;
 
 /// Submits a history query from a coordinator, which may be this node, to the disk. The query is dropped if
 /// the disk is overloaded.

@@ -1,0 +1,161 @@
+//! Disk startup: reads the log, opens the store and starts the threads.
+
+pub(crate) mod migration;
+pub(crate) mod opening;
+pub(crate) mod salvage;
+pub(crate) mod warm_up;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Instant;
+
+use bytes::Bytes;
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_storage::engine::Engine;
+use starling_storage::op::MetaKey;
+use starling_storage::suspect_slots::SuspectSlots;
+
+use self::opening::Opening;
+use super::directory::space::FreeSpace;
+use super::directory::stores::Stores;
+use super::directory::{Directory, OpenError};
+use super::loader::Loader;
+use super::log::FoundLog;
+use super::records::usage::{StoreSize, Usage};
+use super::store_thread::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
+use super::store_thread::compaction::database::DatabaseCompactor;
+use super::store_thread::compaction::schedule::CompactionSchedule;
+use super::store_thread::scrub::Scrub;
+use super::sync_timer::SyncTimer;
+use super::worker::{self, Reporter};
+use super::{Disk, DiskOptions, store_thread};
+
+/// Reads a node's metadata from its log, without opening the store or changing anything. It is empty if the
+/// directory is new or does not exist.
+pub fn read_meta(path: &Path) -> Result<BTreeMap<MetaKey, Bytes>, OpenError> {
+    if !path.join("format").exists() {
+        return Ok(BTreeMap::new());
+    }
+    let directory = Directory::open(path)?;
+    Ok(FoundLog::read(&directory.log_folder(), directory.log, 0)?.1.meta)
+}
+
+impl Disk {
+    /// Opens or creates the data directory and recovers its contents.
+    ///
+    /// `wake` is called from other threads whenever [`poll`](Disk::poll) has something to do.
+    pub fn open(
+        path: &Path,
+        options: DiskOptions,
+        wake: impl Fn() + Send + Sync + 'static,
+    ) -> Result<Disk, OpenError> {
+        Disk::open_with_interrupt(path, options, wake, || false)
+    }
+
+    /// Like [`open`](Disk::open), but once `is_interrupted` returns true, it cuts the warm-up short, or
+    /// stops a migration with [`OpenError::Interrupted`].
+    pub fn open_with_interrupt(
+        path: &Path,
+        options: DiskOptions,
+        wake: impl Fn() + Send + Sync + 'static,
+        is_interrupted: impl Fn() -> bool,
+    ) -> Result<Disk, OpenError> {
+        #[cfg(target_os = "linux")]
+        if !crate::sled::durability::is_override_in_effect() {
+            return Err(OpenError::NotDurable);
+        }
+        let mut directory = Directory::open(path)?;
+        let (found, replay) = FoundLog::read(&directory.log_folder(), directory.log, options.history_bytes)?;
+        let (scan, low_water) = (&replay.scan, replay.scan.checkpoint.low_water);
+        let entries = scan.end.0.saturating_sub(low_water.0);
+        tracing::info!(entries, end = scan.end.0, tail = ?scan.tail, "read the log of {}", path.display());
+        let stores = Stores::new(path, directory.log);
+        let mut opening = Opening {
+            directory: &mut directory,
+            stores: &stores,
+            options: &options,
+            low_water,
+            end: scan.end,
+            is_interrupted: &is_interrupted,
+            progress_logged_at: Instant::now(),
+        };
+        let opened = opening.open()?;
+        let must_replay = scan.start < scan.end;
+        // If a migration's copy fails, the old store is still intact, so this must not count as data loss.
+        let of_new_store = |error| match error {
+            OpenError::Store(error) if opened.is_migrated => OpenError::MigrationFailed(error.0),
+            error => error,
+        };
+        let mut engine =
+            Engine::recover(opened.store.clone(), replay).map_err(|error| of_new_store(error.into()))?;
+        let mut suspect_slots = SuspectSlots::default();
+        if opened.is_salvaged || opened.is_migrated {
+            for (slot, why) in opening.switch_to(&opened, &mut engine).map_err(of_new_store)? {
+                suspect_slots.mark(slot, why);
+            }
+        }
+        engine.set_memory(options.record_memory_bytes(engine.sums().records()));
+        directory.clear_failure();
+        stores.remove_others(opened.number);
+        let log = found
+            .resume(options.segment_bytes)
+            .map_err(|source| OpenError::io("write to the log of", path, source))?;
+        let (sender, events) = channel();
+        let reporter = Reporter { events: sender, wake: Arc::new(wake) };
+        let no_thread = |source| OpenError::io("start a thread for", path, source);
+        let sync_timer = SyncTimer::default();
+        let writer = worker::writer(log, sync_timer.clone(), reporter.clone()).map_err(no_thread)?;
+        let now = Instant::now();
+        let entry = if must_replay { Lsn(0) } else { engine.last() };
+        // If the log is empty, the store has never had a record, so there is nothing to verify, count or index.
+        let scrub = Scrub::new(!must_replay, options.scrub_bytes_per_second, now);
+        let mut usage = Usage::default();
+        usage.counted_through = Slot::all().next_back().filter(|_| !must_replay);
+        if !must_replay {
+            opened.store.index.mark_complete();
+            engine.mark_verified(Slot::all());
+            // This finds that all slots are empty, so that no request has to.
+            opened.store.load_slot(Slot::default())?;
+        }
+        let idle = options.checkpoint_interval.min(QUIET_SPAN);
+        let compactor = DatabaseCompactor::new(stores, opened.number, options.clone());
+        let loader = Loader::new(reporter.clone());
+        let store_thread =
+            store_thread::start(opened.store, usage, compactor, idle, reporter).map_err(no_thread)?;
+        let mut disk = Disk {
+            writer,
+            sync_timer,
+            store_thread,
+            loader,
+            engine,
+            events,
+            directory,
+            options,
+            writer_busy_since: None,
+            store_busy_since: None,
+            store_sleeps_until: None,
+            store_rests_until: now,
+            checkpoints: CheckpointSchedule::new(now, entry, must_replay),
+            scrub,
+            compaction: CompactionSchedule::default(),
+            compaction_considered_at: now,
+            prefers_maintenance: false,
+            suspect_slots,
+            pending_drops: VecDeque::new(),
+            store_size: StoreSize::default(),
+            space: FreeSpace::new(now),
+            progress_logged_at: now,
+            end_markers_synced: 0,
+            is_closing: false,
+            poisoned: None,
+        };
+        disk.check_space();
+        disk.warm_up(is_interrupted);
+        disk.engine.end_warm_up();
+        disk.dispatch_jobs();
+        Ok(disk)
+    }
+}
