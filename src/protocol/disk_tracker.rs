@@ -79,7 +79,7 @@ pub enum DiskPurpose {
     Gc(u64),
     /// Drops the corrupt records of a slot, so that the slot can be rebuilt.
     DropCorrupt(Slot),
-    /// Adds a node to a slot's durable [hint-holder list](crate::hints::holders::HintHolders). The
+    /// Adds a node to a slot's durable [hint-holder list](crate::repair::hints::holders::HintHolders). The
     /// operation sends the hint once the entry is durable.
     AddHintHolder(Slot, NodeId, RequestId),
     /// Any other update of the hint-holder list, such as removing holders or listing all members as possible
@@ -92,7 +92,7 @@ pub enum DiskPurpose {
         /// The replica that the hint is for.
         target: NodeId,
         key: Bytes,
-        /// The bytes that the [hint store](crate::hints::store::HintStore) has reserved for the hint.
+        /// The bytes that the [hint store](crate::repair::hints::store::HintStore) has reserved for the hint.
         bytes: u64,
     },
     /// Persists a hint's GC epoch. Nothing waits for this write: it precedes the hint in the log, so syncing

@@ -10,13 +10,10 @@
 #[macro_use(planted)]
 extern crate starling_core;
 
-pub mod antientropy;
 mod client_load;
 pub mod disk_tracker;
-pub mod gc;
 #[cfg(test)]
 mod golden;
-pub mod hints;
 pub mod input;
 pub mod local_node;
 pub mod membership;
@@ -24,7 +21,7 @@ pub mod node;
 pub mod output;
 pub mod peers;
 pub mod recovery;
-pub mod repair_budget;
+pub mod repair;
 pub mod replication;
 pub mod reply_budget;
 pub mod ring_change;

@@ -8,7 +8,7 @@
 //! | `requests` | peer messages and client requests |
 //! | `disk` | disk replies and log syncs |
 //! | `membership` | effects of [membership](crate::membership), and new rings |
-//! | `antientropy`, `gc`, `hints` | [anti-entropy](crate::antientropy), [tombstone GC](crate::gc), hinted handoff |
+//! | `antientropy`, `gc`, `hints` | [anti-entropy](crate::repair::antientropy), [tombstone GC](crate::repair::gc), hinted handoff |
 //! | `recovery` | effects of slot [recovery](crate::recovery) |
 //! | `ring` | [ring changes](crate::ring_change) |
 //! | `start` | loading persisted state, and the first outputs |
@@ -64,11 +64,7 @@ use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
 use starling_core::wire::peer::Hello;
 
-use crate::antientropy::AntiEntropy;
 use crate::disk_tracker::{DiskTracker, SyncWaiter};
-use crate::gc::Collector;
-use crate::hints::HintedHandoff;
-use crate::hints::store::HintStore;
 use crate::input::Input;
 use crate::local_node::PeerReports;
 use crate::membership::NodeTime;
@@ -76,6 +72,10 @@ use crate::membership::{Membership, ReportedTime};
 use crate::output::{Notice, Output, Suspension};
 use crate::peers::Peers;
 use crate::recovery::Recovery;
+use crate::repair::antientropy::AntiEntropy;
+use crate::repair::gc::Collector;
+use crate::repair::hints::HintedHandoff;
+use crate::repair::hints::store::HintStore;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::ranges::watch::SteadyPeriod;

@@ -4,7 +4,7 @@
 //! and other nodes forward requests to one. A write commits once W replicas have it on disk, and a read
 //! merges the records of R replicas. If R + W > N, as with the default of majorities, the two sets overlap
 //! and every read sees every committed write. Sloppy writes are the exception; see
-//! [`hints`](crate::hints).
+//! [`hints`](crate::repair::hints).
 //!
 //! ```text
 //!  client ──Write──▶ coordinator ──Update──▶ local disk ──Applied──▶ coordinator ──Replicate──▶ other replicas

@@ -28,9 +28,9 @@ use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::antientropy::AntiEntropyMessage;
 
 use starling_core::time::Now;
-use starling_protocol::antientropy::{AntiEntropy, Effect};
 use starling_protocol::membership::{NodeTime, ReportedTime, TimeSource};
 use starling_protocol::peers::Peers;
+use starling_protocol::repair::antientropy::{AntiEntropy, Effect};
 use starling_storage::engine::Engine;
 use starling_storage::log::{LogId, Scanner};
 use starling_storage::op::{DiskReply, DiskRequest, Stored, Ticket};

@@ -10,11 +10,11 @@ use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
-use crate::antientropy::{AntiEntropy, Effect};
 use crate::disk_tracker::DiskPurpose;
 use crate::membership::Membership;
 use crate::output::Output;
 use crate::recovery::Event;
+use crate::repair::antientropy::{AntiEntropy, Effect};
 use starling_storage::op::DiskRequest;
 
 impl Node {

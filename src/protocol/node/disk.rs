@@ -10,11 +10,11 @@ use starling_core::wire::history::HistoryReply;
 use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
-use crate::antientropy::Token;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::hints::{replay, scan, store};
 use crate::membership::PersistToken;
 use crate::output::{Notice, Output, Suspension};
+use crate::repair::antientropy::Token;
+use crate::repair::hints::{replay, scan, store};
 use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, offers};
 use crate::replication::reads::direct_read;

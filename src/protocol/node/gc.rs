@@ -13,9 +13,9 @@ use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
-use crate::gc::{Collector, Effect, GcEnv};
 use crate::output::{Notice, Output};
-use crate::repair_budget::LISTED_PER_KEY;
+use crate::repair::budget::LISTED_PER_KEY;
+use crate::repair::gc::{Collector, Effect, GcEnv};
 use crate::replication::env::{DrivenGcRounds, Origin};
 use crate::replication::operation::Event;
 use crate::slots::table::SlotStatus;

@@ -5,11 +5,11 @@ use starling_core::time::{Moment, Now};
 use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
-use crate::hints::env::HintsEnv;
-use crate::hints::store::{self, IncomingHint};
-use crate::hints::{comparison, replay, scan};
 use crate::local_node::RecordAtEpoch;
 use crate::output::Output;
+use crate::repair::hints::env::HintsEnv;
+use crate::repair::hints::store::{self, IncomingHint};
+use crate::repair::hints::{comparison, replay, scan};
 use crate::replication::operation::Event;
 
 impl Node {

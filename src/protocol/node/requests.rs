@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId, SessionId};
-use starling_core::ring::slot::Slot;
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
 use starling_core::wire::client::{Answer, Code, Problem, Request};
@@ -15,9 +14,9 @@ use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::{Node, RunState};
 use crate::disk_tracker::{EqualReply, PendingReplicate, Reply};
-use crate::hints::replay;
-use crate::hints::store::is_replay;
 use crate::output::{Destination, Output};
+use crate::repair::hints::replay;
+use crate::repair::hints::store::is_replay;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::Event;

@@ -12,9 +12,9 @@ use starling_core::wire::ring_request::RingRequest;
 
 use super::{Node, RunState};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::hints::comparison;
 use crate::output::{Notice, Output, Suspension};
 use crate::recovery::Event;
+use crate::repair::hints::comparison;
 use crate::replication::ranges::offers;
 use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
 use starling_storage::op::DiskRequest;

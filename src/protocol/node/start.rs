@@ -15,14 +15,14 @@ use starling_core::time::{Moment, Now};
 use thiserror::Error;
 
 use super::{Counts, Node, PauseDetector, RunState};
-use crate::antientropy::AntiEntropy;
 use crate::disk_tracker::{DiskTracker, SyncWaiter};
-use crate::gc::Collector;
-use crate::hints::HintedHandoff;
 use crate::local_node::PeerReports;
 use crate::membership::{Membership, OwnBootRecord, Recovered};
 use crate::output::{Notice, Output};
 use crate::recovery::Recovery;
+use crate::repair::antientropy::AntiEntropy;
+use crate::repair::gc::Collector;
+use crate::repair::hints::HintedHandoff;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::ranges::watch::SteadyPeriod;
 use crate::replication::state::{ReadState, WriteState};

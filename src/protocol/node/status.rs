@@ -11,8 +11,8 @@ use starling_core::wire::client::{Status, Topology};
 use starling_core::wire::count::Count;
 
 use super::{Node, RunState};
-use crate::antientropy::Counts;
 use crate::recovery::RING_VOTE_LOST;
+use crate::repair::antientropy::Counts;
 use crate::replication::env::Origin;
 use crate::replication::wait::Wait;
 

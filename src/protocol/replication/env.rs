@@ -15,10 +15,10 @@ use starling_core::wire::peer::{PeerMessage, Purpose};
 
 use super::quorum::Quorum;
 use super::state::{ReadState, WriteState};
-use crate::hints::holders::HintHolders;
 use crate::local_node::LocalNode;
 use crate::output::Output;
-use crate::repair_budget::RepairBudget;
+use crate::repair::budget::RepairBudget;
+use crate::repair::hints::holders::HintHolders;
 
 /// The least time that a read is assumed to take, even if it involves no other node.
 const LOCAL_READ: Duration = Duration::from_millis(1);

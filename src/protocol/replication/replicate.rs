@@ -23,9 +23,9 @@ use super::request::Attempt;
 use super::round::{Round, Timeout};
 use super::time::{Dispute, check_estimate};
 use crate::disk_tracker::DiskPurpose;
-use crate::hints::fallback::{FallbackNodes, HintedWrite};
-use crate::hints::holders::HintHolders;
 use crate::local_node::{LocalNode, RecordAtEpoch};
+use crate::repair::hints::fallback::{FallbackNodes, HintedWrite};
+use crate::repair::hints::holders::HintHolders;
 use crate::slots::table::SlotStatus;
 
 /// Finds the number of values after a write, and the context for the client's next one.

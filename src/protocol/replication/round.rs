@@ -16,8 +16,8 @@ use starling_core::time::Moment;
 use super::env::ReplicationEnv;
 use super::quorum::{Quorum, Tally};
 use super::wait::Wait;
-use crate::hints::fallback::FallbackNodes;
 use crate::local_node::LocalNode;
+use crate::repair::hints::fallback::FallbackNodes;
 
 #[derive(Debug)]
 pub(super) struct Round<Q = Quorum> {

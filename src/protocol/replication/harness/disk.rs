@@ -9,8 +9,8 @@ use starling_core::wire::peer::PeerRefusal;
 
 use super::{Harness, OWN};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::hints::{replay, scan, store};
 use crate::output::Output;
+use crate::repair::hints::{replay, scan, store};
 use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, offers};
 use crate::replication::reads::direct_read;

@@ -11,7 +11,7 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::wire::client::{Request, Write};
 
 use super::*;
-use crate::hints::holders::HintHolders;
+use crate::repair::hints::holders::HintHolders;
 use crate::replication::harness::*;
 use starling_storage::op::MetaKey;
 

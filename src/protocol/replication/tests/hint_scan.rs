@@ -6,8 +6,8 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
-use crate::hints::store::HintStore;
 use crate::output::{Destination, Output};
+use crate::repair::hints::store::HintStore;
 use crate::replication::harness::*;
 
 /// A restarted node with a record for a key that it does not replicate.

@@ -10,8 +10,8 @@ use starling_core::wire::client::{Level, Outcome, Request, Write};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::*;
-use crate::hints::store::is_replay;
 use crate::output::{Destination, Output};
+use crate::repair::hints::store::is_replay;
 use crate::replication::harness::*;
 use starling_storage::op::{DiskRequest, MetaKey};
 

@@ -9,36 +9,36 @@ use starling_core::wire::antientropy::{AntiEntropyMessage, QuestionId};
 use super::env::AntiEntropyEnv;
 
 /// When a request is resent.
-pub(super) struct Retries {
+pub(in crate::repair) struct Retries {
     /// The delay before an unanswered request is resent. Doubles each time.
-    pub(super) pause: Duration,
+    pub(in crate::repair) pause: Duration,
     /// How many times the request is sent before it is abandoned.
-    pub(super) attempts: u32,
+    pub(in crate::repair) attempts: u32,
 }
 
 impl Retries {
     /// A rebuild waits longer for a source that is far away, but only up to a limit, however long earlier
     /// replies took.
-    pub(super) fn of_rebuild(round_trip: Duration) -> Retries {
+    pub(in crate::repair) fn of_rebuild(round_trip: Duration) -> Retries {
         let pause = (round_trip * 2).clamp(Duration::from_millis(500), Duration::from_secs(1));
         Retries { pause, attempts: 5 }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct PendingRequest {
-    pub(super) id: QuestionId,
+pub(in crate::repair) struct PendingRequest {
+    pub(in crate::repair) id: QuestionId,
     /// When the request was first sent.
-    pub(super) sent: Moment,
-    pub(super) again_at: Moment,
+    pub(in crate::repair) sent: Moment,
+    pub(in crate::repair) again_at: Moment,
     to: NodeId,
-    pub(super) message: AntiEntropyMessage,
+    pub(in crate::repair) message: AntiEntropyMessage,
     pause: Duration,
     resends_left: u32,
 }
 
 impl PendingRequest {
-    pub(super) fn ask(
+    pub(in crate::repair) fn ask(
         to: NodeId,
         Retries { pause, attempts }: Retries,
         message: impl FnOnce(QuestionId) -> AntiEntropyMessage,
@@ -51,12 +51,12 @@ impl PendingRequest {
     }
 
     /// Restarts the timeout.
-    pub(super) fn postpone(&mut self, now: Moment) {
+    pub(in crate::repair) fn postpone(&mut self, now: Moment) {
         self.again_at = now + self.pause;
     }
 
     /// Resends the request if that is due. Returns false if it should be abandoned instead.
-    pub(super) fn resend_if_due(&mut self, env: &mut AntiEntropyEnv<'_>) -> bool {
+    pub(in crate::repair) fn resend_if_due(&mut self, env: &mut AntiEntropyEnv<'_>) -> bool {
         if env.now < self.again_at {
             return true;
         }

@@ -15,8 +15,8 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Item, QuestionId, Salt};
 
-use super::env::{AntiEntropyEnv, Token};
-use super::request::{PendingRequest, Retries};
+use crate::repair::comparison::env::{AntiEntropyEnv, Token};
+use crate::repair::comparison::request::{PendingRequest, Retries};
 
 /// The maximum number of local record hashes that one request lists, so that the source can skip those
 /// records. If this node holds more records than that, the source sends some of them unnecessarily.

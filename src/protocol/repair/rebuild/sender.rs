@@ -17,11 +17,11 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Item, QuestionId, Salt};
 
-use super::env::{AntiEntropyEnv, RECORDS_PER_MESSAGE, Token};
-use super::listing::items;
-use super::rebuild_pulls::{PULLS_MAX, PageSize};
-use super::tree::{SlotSums, full_record_hash};
-use crate::repair_budget::BURST;
+use super::pulls::{PULLS_MAX, PageSize};
+use crate::repair::budget::BURST;
+use crate::repair::comparison::env::{AntiEntropyEnv, RECORDS_PER_MESSAGE, Token};
+use crate::repair::comparison::listing::items;
+use crate::repair::comparison::tree::{SlotSums, full_record_hash};
 use crate::slots::table::SlotStatus;
 use starling_storage::op::{DiskRequest, Page, Stored};
 
@@ -30,7 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The requests that this node has yet to answer.
 #[derive(Debug, Default)]
-pub(super) struct RebuildSenders {
+pub(in crate::repair) struct RebuildSenders {
     /// The replies in progress, keyed by the disk request that each is waiting for. Each peer has at most one
     /// comparison and one pull in progress.
     running: BTreeMap<Token, RebuildSender>,
@@ -43,12 +43,12 @@ pub(super) struct RebuildSenders {
 
 /// A request for a page of the records that the requester is missing.
 #[derive(Debug)]
-pub(super) struct PullRequest {
-    pub(super) id: QuestionId,
-    pub(super) salt: Salt,
-    pub(super) slot: Slot,
-    pub(super) after: Option<Bytes>,
-    pub(super) held: Vec<ContentHash>,
+pub(in crate::repair) struct PullRequest {
+    pub(in crate::repair) id: QuestionId,
+    pub(in crate::repair) salt: Salt,
+    pub(in crate::repair) slot: Slot,
+    pub(in crate::repair) after: Option<Bytes>,
+    pub(in crate::repair) held: Vec<ContentHash>,
 }
 
 #[derive(Debug)]
@@ -73,19 +73,19 @@ impl RebuildSender {
 
 impl RebuildSenders {
     /// Whether one of the replies in progress is waiting for the disk request with this token.
-    pub(super) fn awaits(&self, token: Token) -> bool {
+    pub(in crate::repair) fn awaits(&self, token: Token) -> bool {
         self.running.contains_key(&token)
     }
 
     /// Drops a peer's pulls, because the digest under which they were accepted has changed.
-    pub(super) fn drop_pulls(&mut self, peer: NodeId) {
+    pub(in crate::repair) fn drop_pulls(&mut self, peer: NodeId) {
         self.running.retain(|_, sender| !sender.is_pull_by(peer));
         self.queued.remove(&peer);
         self.paused_until.remove(&peer);
     }
 
     /// Starts comparing slots.
-    pub(super) fn compare_slots(
+    pub(in crate::repair) fn compare_slots(
         &mut self,
         to: NodeId,
         id: QuestionId,
@@ -104,7 +104,7 @@ impl RebuildSenders {
     }
 
     /// Queues a pull, in place of any earlier one for the same slot.
-    pub(super) fn queue_pull(&mut self, to: NodeId, request: PullRequest) {
+    pub(in crate::repair) fn queue_pull(&mut self, to: NodeId, request: PullRequest) {
         let queue = self.queued.entry(to).or_default();
         if let Some(earlier) = queue.iter_mut().find(|earlier| earlier.slot == request.slot) {
             *earlier = request;
@@ -114,7 +114,7 @@ impl RebuildSenders {
     }
 
     /// When to call [`start_pulls`](Self::start_pulls) because a pause ends.
-    pub(super) fn due(&self) -> Moment {
+    pub(in crate::repair) fn due(&self) -> Moment {
         let is_waiting = |peer: &&NodeId| !self.running.values().any(|other| other.is_pull_by(**peer));
         self.queued
             .keys()
@@ -126,7 +126,7 @@ impl RebuildSenders {
     }
 
     /// Starts the next pull of each peer that has none in progress, and is not paused.
-    pub(super) fn start_pulls(
+    pub(in crate::repair) fn start_pulls(
         &mut self,
         slot_status: impl Fn(Slot) -> SlotStatus,
         env: &mut AntiEntropyEnv<'_>,
@@ -154,7 +154,7 @@ impl RebuildSenders {
     }
 
     /// Replies that this node cannot supply the slot's contents.
-    pub(super) fn decline(to: NodeId, id: QuestionId, env: &mut AntiEntropyEnv<'_>) {
+    pub(in crate::repair) fn decline(to: NodeId, id: QuestionId, env: &mut AntiEntropyEnv<'_>) {
         env.send(
             to,
             AntiEntropyMessage::PulledRecords { id, items: Vec::new(), next: None, is_whole: false },
@@ -162,7 +162,7 @@ impl RebuildSenders {
     }
 
     /// Handles the local sums of the compared slots.
-    pub(super) fn on_sums(
+    pub(in crate::repair) fn on_sums(
         &mut self,
         token: Token,
         sums: &SlotSums,
@@ -197,7 +197,7 @@ impl RebuildSenders {
     }
 
     /// Handles a page of the slot's keys.
-    pub(super) fn on_page(
+    pub(in crate::repair) fn on_page(
         &mut self,
         token: Token,
         page: Option<Page>,
@@ -229,7 +229,7 @@ impl RebuildSenders {
     }
 
     /// Sends the records that the requester is missing, now that they have been read.
-    pub(super) fn on_read(
+    pub(in crate::repair) fn on_read(
         &mut self,
         token: Token,
         found: Vec<(Bytes, Stored)>,

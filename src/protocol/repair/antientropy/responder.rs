@@ -18,10 +18,12 @@ use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Parts, QuestionId, Salt, ShortHash};
 
 use super::batch_size::FACTOR_MAX;
-use super::env::{AntiEntropyEnv, Token};
 use super::initiator::RANGES_PER_MESSAGE;
-use super::listing::{Listing, ListingProgress, items};
-use super::tree::{SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits};
+use crate::repair::comparison::env::{AntiEntropyEnv, Token};
+use crate::repair::comparison::listing::{Listing, ListingProgress, items};
+use crate::repair::comparison::tree::{
+    SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits,
+};
 use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// If the initiator sends no request for this long, another peer may start a session.

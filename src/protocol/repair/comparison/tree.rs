@@ -29,14 +29,14 @@ const LEVELS: [u32; 3] = [4, 9, 14];
 const BUCKETS_FROM: u64 = 16;
 
 /// The first and last slot that these ranges overlap; `None` if there are no ranges.
-pub(super) fn slots_touched(ranges: impl IntoIterator<Item = HashRange>) -> Option<(Slot, Slot)> {
+pub(in crate::repair) fn slots_touched(ranges: impl IntoIterator<Item = HashRange>) -> Option<(Slot, Slot)> {
     let slots = ranges.into_iter().map(HashRange::slots);
     slots.reduce(|(first, last), (begin, end)| (first.min(begin), last.max(end)))
 }
 
 /// The checksums of consecutive slots, as the disk returned them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SlotSums {
+pub(in crate::repair) struct SlotSums {
     /// The first and the last slot that were requested.
     slots_touched: Option<(Slot, Slot)>,
     /// The checksums of the non-empty slots, in ascending order.
@@ -44,12 +44,12 @@ pub(super) struct SlotSums {
 }
 
 impl SlotSums {
-    pub(super) fn new(first: Slot, last: Slot, sums: Vec<(Slot, Option<SlotSum>)>) -> SlotSums {
+    pub(in crate::repair) fn new(first: Slot, last: Slot, sums: Vec<(Slot, Option<SlotSum>)>) -> SlotSums {
         SlotSums { slots_touched: Some((first, last)), sums }
     }
 
     /// The checksum of a slot; `None` if the slot is marked as corrupt, or was not requested.
-    pub(super) fn get(&self, slot: Slot) -> Option<SlotSum> {
+    pub(in crate::repair) fn get(&self, slot: Slot) -> Option<SlotSum> {
         let (first, last) = self.slots_touched?;
         if slot < first || slot > last {
             return None;
@@ -62,7 +62,7 @@ impl SlotSums {
 
     /// The hash of a range of whole slots. A slot that is marked as corrupt contributes an impossible value,
     /// so that it matches neither an empty slot nor the peer's contents.
-    pub(super) fn hash(&self, range: HashRange, shared: &SharedSlots, salt: Salt) -> ContentHash {
+    pub(in crate::repair) fn hash(&self, range: HashRange, shared: &SharedSlots, salt: Salt) -> ContentHash {
         let (first, last) = range.slots();
         let begin = self.sums.partition_point(|(slot, _)| *slot < first);
         let end = self.sums.partition_point(|(slot, _)| *slot <= last);
@@ -79,24 +79,24 @@ impl SlotSums {
 }
 
 /// The log₂ of the number of parts that a multi-slot range is split into.
-pub(super) fn split_bits(range: HashRange) -> u32 {
+pub(in crate::repair) fn split_bits(range: HashRange) -> u32 {
     let depth = range.bits();
     LEVELS.iter().find(|level| **level > depth).map_or(0, |level| level - depth)
 }
 
 /// The log₂ of the number of buckets for a slot with this many keys. There are about √keys buckets, because
 /// finding one differing record costs the hashes of all buckets plus the hashes of the keys in one bucket.
-pub(super) fn bucket_bits(keys: u64) -> u32 {
+pub(in crate::repair) fn bucket_bits(keys: u64) -> u32 {
     if keys < BUCKETS_FROM { 0 } else { keys.ilog2().div_ceil(2).min(10) }
 }
 
 /// The full hash of one record.
-pub(super) fn full_record_hash(hash: RecordHash, salt: Salt) -> ContentHash {
+pub(in crate::repair) fn full_record_hash(hash: RecordHash, salt: Salt) -> ContentHash {
     ContentHash(xxh3_64_with_seed(&hash.0.to_le_bytes(), salt.0))
 }
 
 /// The short hashes of a slot's buckets, from a listing of the slot.
-pub(super) fn bucket_hashes(
+pub(in crate::repair) fn bucket_hashes(
     slot: Slot,
     bits: u32,
     entries: &[(Bytes, RecordHash)],
@@ -118,7 +118,7 @@ pub(super) fn bucket_hashes(
 }
 
 /// The short hash of one record. The record's hash covers its key.
-pub(super) fn short_record_hash(hash: RecordHash, salt: Salt) -> ShortHash {
+pub(in crate::repair) fn short_record_hash(hash: RecordHash, salt: Salt) -> ShortHash {
     ShortHash(xxh3_64_with_seed(&hash.0.to_le_bytes(), salt.0) as u32)
 }
 

@@ -5,7 +5,7 @@ use starling_core::config::HintConfig;
 use super::holders::HintHolders;
 use super::store::HintStore;
 use crate::local_node::LocalNode;
-use crate::repair_budget::RepairBudget;
+use crate::repair::budget::RepairBudget;
 
 /// The node state that hinted handoff borrows while handling one input.
 pub struct HintsEnv<'a> {

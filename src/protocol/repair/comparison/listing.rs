@@ -11,7 +11,7 @@ use starling_storage::op::{Page, Stored};
 
 /// A listing in progress.
 #[derive(Debug)]
-pub(super) struct Listing {
+pub(in crate::repair) struct Listing {
     slot: Slot,
     entries: Vec<(Bytes, RecordHash)>,
     after: Option<Bytes>,
@@ -20,7 +20,7 @@ pub(super) struct Listing {
 
 /// The state of a listing after a page.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum ListingProgress {
+pub(in crate::repair) enum ListingProgress {
     /// The page belongs to another listing.
     Foreign,
     /// There are more pages: call [`Listing::ask`].
@@ -31,24 +31,24 @@ pub(super) enum ListingProgress {
 
 impl Listing {
     /// Creates a listing without requesting anything yet.
-    pub(super) fn new(slot: Slot) -> Listing {
+    pub(in crate::repair) fn new(slot: Slot) -> Listing {
         Listing { slot, entries: Vec::new(), after: None, token: None }
     }
 
     /// Requests the next page, unless a request is in flight.
-    pub(super) fn ask(&mut self, env: &mut AntiEntropyEnv<'_>) {
+    pub(in crate::repair) fn ask(&mut self, env: &mut AntiEntropyEnv<'_>) {
         if self.token.is_none() {
             self.token = Some(env.list(self.slot, self.after.clone()));
         }
     }
 
     /// Whether the reply with this token belongs to this listing.
-    pub(super) fn awaits(&self, token: Token) -> bool {
+    pub(in crate::repair) fn awaits(&self, token: Token) -> bool {
         self.token == Some(token)
     }
 
     /// Handles a page.
-    pub(super) fn on_page(
+    pub(in crate::repair) fn on_page(
         &mut self,
         token: Token,
         page: Option<Page>,
@@ -70,14 +70,14 @@ impl Listing {
     }
 
     /// The listed slot.
-    pub(super) fn slot(&self) -> Slot {
+    pub(in crate::repair) fn slot(&self) -> Slot {
         self.slot
     }
 }
 
 /// Converts read results to message items, omitting corrupt records and absent keys. The node fills in the GC
 /// epoch when it sends them.
-pub(super) fn items(found: Vec<(Bytes, Stored)>) -> Vec<Item> {
+pub(in crate::repair) fn items(found: Vec<(Bytes, Stored)>) -> Vec<Item> {
     let item = |key: Bytes, record: Record| Item { key, epoch: GcEpoch::default(), record };
     let present = found.into_iter().filter_map(|(key, stored)| match stored {
         Stored::Present(record) => Some(item(key, record)),

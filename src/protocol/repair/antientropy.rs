@@ -18,21 +18,12 @@
 //! elsewhere. DottedDB, a research store, does infer deletion: a write that a node has seen but no longer stores
 //! counts as deleted. That keeps contexts short, but repair would spread one replica's silent loss to all others.
 //!
-//! This module also rebuilds lost slots and copies slots during ring changes; see `rebuild`.
+//! [`AntiEntropy`] also drives the rebuilds of `repair::rebuild`, which share its messages and its budget.
 
 mod batch_size;
-pub mod env;
 mod initiator;
-mod listing;
-mod rebuild;
-mod rebuild_index;
-mod rebuild_pulls;
-mod rebuild_sender;
-mod rebuild_source;
-mod request;
 mod responder;
 mod schedule;
-mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,17 +41,17 @@ use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, Item, QuestionId, Salt, SessionRefusal};
 
-use self::env::{AntiEntropyEnv, Resources};
-pub use self::env::{Counts, Effect, Token};
 use self::initiator::{Initiator, SessionResult};
-use self::rebuild::Rebuild;
-use self::rebuild_sender::{PullRequest, RebuildSenders};
-use self::rebuild_source::SlotComparison;
 use self::responder::{RangeComparison, Responder};
 use self::schedule::SessionSchedule;
-use self::tree::SlotSums;
+use super::comparison::env::{AntiEntropyEnv, Resources};
+pub use super::comparison::env::{Counts, Effect, Token};
+use super::comparison::tree::SlotSums;
+use super::rebuild::Rebuild;
+use super::rebuild::sender::{PullRequest, RebuildSenders};
+use super::rebuild::source::SlotComparison;
 use crate::peers::Peers;
-use crate::repair_budget::RepairBudget;
+use crate::repair::budget::RepairBudget;
 use starling_storage::op::{DiskReply, Page, Stored};
 
 /// How often to check which peers are reachable.

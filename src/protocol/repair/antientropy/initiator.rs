@@ -29,10 +29,12 @@ use starling_core::wire::antientropy::{
 };
 
 use super::batch_size::BatchSize;
-use super::env::{AntiEntropyEnv, Token};
-use super::listing::{Listing, ListingProgress, items};
-use super::request::{PendingRequest, Retries};
-use super::tree::{SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits};
+use crate::repair::comparison::env::{AntiEntropyEnv, Token};
+use crate::repair::comparison::listing::{Listing, ListingProgress, items};
+use crate::repair::comparison::request::{PendingRequest, Retries};
+use crate::repair::comparison::tree::{
+    SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits,
+};
 use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// How long to wait for writes in flight: twice a coordinator's retransmission timeout.

@@ -43,6 +43,11 @@
 //! replicas may have acknowledged. If this node is itself an old replica and its copy is readable, that copy
 //! counts as one of the sources.
 
+mod index;
+mod pulls;
+pub(super) mod sender;
+pub(super) mod source;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,11 +63,11 @@ use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{Item, QuestionId, Salt};
 
-use super::env::{AntiEntropyEnv, Effect, Token};
-use super::rebuild_index::SourceIndex;
-use super::rebuild_pulls::PageSize;
-use super::rebuild_source::{Context, RebuildSource, SlotComparison, Step};
-use super::tree::SlotSums;
+use self::index::SourceIndex;
+use self::pulls::PageSize;
+use self::source::{Context, RebuildSource, SlotComparison, Step};
+use super::comparison::env::{AntiEntropyEnv, Effect, Token};
+use super::comparison::tree::SlotSums;
 use crate::slots::table::SlotStatus;
 use starling_storage::op::Page;
 

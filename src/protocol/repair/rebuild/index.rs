@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
 
-use super::rebuild_source::{RebuildSource, Step};
+use super::source::{RebuildSource, Step};
 
 #[derive(Debug, Default)]
 pub(super) struct SourceIndex {
