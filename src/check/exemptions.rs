@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn exemptions_cite_limits_by_their_names() {
-        let guarantees = include_str!("../../docs/start/guarantees.md");
+        let limits = include_str!("../../docs/reference/guarantee-limits.md");
         let tables = include_str!("../../docs/contributing/exemptions.md").lines();
         let rows = tables
             .map(|line| Vec::from_iter(line.split('|').map(str::trim)))
@@ -120,7 +120,7 @@ mod tests {
         let names = Vec::from_iter(rows.flat_map(|cells| cells[4].split('`').skip(1).step_by(2)));
         assert!(names.len() > 15);
         for name in names {
-            assert!(guarantees.contains(&format!("* **`{name}`: ")), "{name}");
+            assert!(limits.contains(&format!("* **`{name}`: ")), "{name}");
         }
     }
 }
