@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::program::{PATIENCE, Place, is_installed};
 
 const PAGE: &str = include_str!("../../docs/start/tutorial.md");
-const FILES: [&str; 3] = ["db.py", "shop.py", "rush.py"];
+const FILES: [&str; 4] = ["one_node.py", "db.py", "shop.py", "rush.py"];
 
 /// How long to retry a read-only command until its output matches the page.
 const SETTLING: Duration = Duration::from_secs(60);
