@@ -17,7 +17,9 @@ use crate::requests::oneshot;
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("target").required(true), after_help = "\
 With --context, deletes exactly the values that an earlier get returned. Without it, reads the key first \
-and deletes the values that it finds. Either way, a value that is written concurrently survives.
+and deletes the values that it finds; that needs a majority even with --w one. Either way, a value that is \
+written concurrently survives. Counters and registers (keys that have had a conditional or atomic write) \
+are the exception: a delete without --context removes whatever they hold when it runs.
 
 --if-value and --if-version make the delete conditional; see `starling put --help`.
 

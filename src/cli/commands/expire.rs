@@ -14,8 +14,9 @@ use crate::requests::oneshot;
 The change is atomic, so it never revives a key that was deleted or has expired. If the key has no value, \
 nothing is changed and the exit code is 4.
 
-Like a conditional write, it needs a majority of the replicas and turns the key into a register. If the key \
-has concurrent values, only the newest is kept.
+Like a conditional write, it needs a majority of the replicas and turns the key into a register, so every \
+later write needs a majority too. It is refused for a map, and for a key with concurrent values (siblings); \
+replace those with one value first.
 
 Examples:
   starling expire session:7 30m --lab ./lab

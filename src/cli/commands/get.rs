@@ -15,9 +15,9 @@ use crate::requests::oneshot;
 /// Read the values of one or more keys
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Values are printed to stdout, one per line. The replicas that replied and the causal context, which the \
-next put of the key needs, are printed to stderr. With several keys, each key gets a single line with all \
-of this.
+Values are printed to stdout, one per line. The replicas that replied and the causal context, with which \
+a put can replace these values, are printed to stderr. With several keys, each key gets a single line with \
+all of this.
 
 A key has several values (siblings) if it was written concurrently. To resolve them, put one value back \
 with the context.

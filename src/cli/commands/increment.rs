@@ -17,8 +17,8 @@ use crate::requests::oneshot;
 Concurrent increments are never lost. A key without a value starts at 0.
 
 With --sloppy, hints on other nodes count towards --w, so both sides of a partition can count. Reads and \
-backups can then miss a committed increment until its hints are delivered, and a delete or overwrite on \
-the other side discards even later increments.
+backups can then miss a committed increment until its hints are delivered. With --sloppy or --w one, \
+increments are lost if the other side has deleted or overwritten the counter, even before they were made.
 
 An increment is never applied twice. If the coordinator fails before it replies, the outcome is `unknown`: \
 the increment may or may not have been applied.
@@ -27,7 +27,8 @@ To reset a counter, subtract the value that you read. A set, an import or a dele
 the whole counter, and discards concurrent increments.
 
 With --atomic or --ttl, the increment is linearizable and prints the new value. It needs a majority of the \
-replicas, and turns the key into a register, on which all increments are atomic from then on.
+replicas, and turns the key into a register, on which all increments are atomic from then on. A value that \
+has a TTL can be incremented only with --atomic or --ttl.
 
 Examples:
   starling increment visits --lab ./lab

@@ -22,7 +22,8 @@ use crate::requests::oneshot;
 #[command(after_help = "\
 A map lives in one key, and has up to 512 fields. A set is a map whose values are empty. With --w one, a map \
 stays writable on each side of a partition that has one of its replicas. Afterwards every addition is there, a \
-removed field stays removed, and a put wins over a concurrent removal. `starling delete` removes the whole map.
+removed field stays removed, and a put wins over a concurrent removal. `starling delete` removes the whole \
+map, and needs a majority.
 
 Examples:
   starling map put cart:7 eggs 12 --lab ./lab

@@ -23,9 +23,12 @@ writes are linearizable and need a majority of the key's replicas. If the condit
 command prints the current value and exits with code 4. Counters and keys with siblings reject conditional \
 writes.
 
-Once a key has been written conditionally, it holds at most one value: a plain put succeeds only if it has \
-an up-to-date context or the key has no value, and increments are rejected. This lasts until about a \
-minute after the key is deleted or expires.
+A successful conditional write turns the key into a register, which holds at most one value. Every write \
+to a register needs a majority, even with --w one. A plain put succeeds only if it has an up-to-date \
+context or the key has no value, and increments run as atomic ones. The key stays a register until about a \
+minute after it is deleted or expires.
+
+Counters and maps reject puts. To choose a kind of write, see docs/applications/which-write.md.
 
 If too few replicas are reachable, the command retries until the deadline and then reports which ones are \
 missing. It gives up after one second if stdout is a terminal and --deadline is not given.

@@ -13,12 +13,15 @@ use crate::requests::oneshot;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Reads the key, then writes the value in place of whatever the read returned: a single value, concurrent \
-values (siblings) or a counter. The read uses the consistency level of --w, or one replica with --sloppy.
+values (siblings) or a counter. The read uses the consistency level of --w, or one replica with --sloppy. \
+A map is not replaced: delete it first.
 
 A value that another client writes at the same time is not lost. It is kept as a sibling, the output says \
-so, and the next set replaces both. A key that has had a conditional write holds only one value. If another \
-client changes such a key between the read and the write, set reads it again and retries. To write only if \
-the key has not changed, see `starling put`.
+so, and the next set replaces both.
+
+A key that has had a conditional write, an atomic update or a Redis write is a register, and holds only one \
+value. A set overwrites it atomically, and needs a majority even with --w one. To write only if the key has \
+not changed, see `starling put`.
 
 Examples:
   starling set user:1 Ada --lab ./lab
