@@ -3,7 +3,7 @@
 //! Start with [`Client`]. [`Client::set`] stores a value in place of the current one. If the new value depends on
 //! the old one, use [`Client::update`]: it reads the key's current values, passes them to your closure, and
 //! writes the result back with the causal [`Context`] of the read, so it never overwrites a value that you have
-//! not seen.
+//! not seen. `docs/applications/which-write.md` compares all kinds of writes.
 //!
 //! The futures work on any async runtime. Background tasks run on async-std's threads.
 //!

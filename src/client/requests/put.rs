@@ -51,6 +51,9 @@ impl Client {
     /// Writes a value that replaces the values returned by an earlier read. `seen`, the context of that read,
     /// identifies both the key and the values to replace.
     ///
+    /// On a [register](Client::put_if), the write is refused if the key has changed since the read. Counters
+    /// and maps always refuse it.
+    ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// let reading = client.get("greeting").await?;
@@ -68,12 +71,16 @@ impl Client {
     ///
     /// A blind put replaces nothing: existing values remain as siblings, and reads return all of them. Use it
     /// for keys that are written only once, and [`set`](Client::set) or [`update`](Client::update) otherwise.
+    /// Counters, maps and [registers](Client::put_if) that have a value refuse it.
     pub fn put_blind(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
         self.write(bytes_of(key), Mutation::Put { value: value.into(), context: None, ttl: None })
     }
 
     /// Deletes a key: reads it from a majority, and deletes the values that this read finds. A concurrent write
     /// survives, however late or often the delete is retried.
+    ///
+    /// A counter is deleted along with any concurrent increments, and a [register](Client::put_if) is deleted
+    /// atomically, whatever it holds by then.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Put {
         self.write(bytes_of(key), Mutation::Delete { context: None })
     }
@@ -96,10 +103,12 @@ impl Client {
     /// been applied.
     ///
     /// With a [sloppy](Put::sloppy) quorum, both sides of a partition can count, but reads and backups can miss a
-    /// committed increment until its hints are delivered.
+    /// committed increment until its hints are delivered. Sloppy increments, and those that wait for only one
+    /// replica, are lost if the other side has deleted or overwritten the counter.
     ///
     /// Once the key has had an [atomic update](Client::atomic) or a conditional write, increments run as atomic ones
-    /// too, and need a majority whatever their consistency level.
+    /// too, and need a majority whatever their consistency level. A value with a TTL is refused; use
+    /// [`AtomicKey::increment`](crate::AtomicKey::increment) for that.
     ///
     /// To reset a counter, subtract the value you read. [`set`](Client::set) and [`delete`](Client::delete) discard
     /// the counter along with any concurrent increments. Other puts and deletes are refused.
@@ -138,7 +147,8 @@ impl Client {
 impl Put {
     /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
     ///
-    /// A count above the number of replicas is refused. [`Client::delete`] always waits for at least a strict majority.
+    /// A count above the number of replicas is refused. [`Client::delete`] and all writes to a
+    /// [register](Client::put_if) always wait for at least a strict majority.
     pub fn w(mut self, level: Level) -> Put {
         self.plan.w = level;
         self

@@ -23,8 +23,8 @@ impl Client {
     /// value depends on the old one, use [`update`](Client::update) instead.
     ///
     /// A value that another client writes between the read and the write is kept as a sibling, and
-    /// [`Receipt::siblings`] is then more than 1. A key that has had a conditional write cannot have
-    /// siblings, so `set` overwrites it atomically.
+    /// [`Receipt::siblings`] is then more than 1. A [register](Client::put_if) cannot have siblings, so `set`
+    /// overwrites it atomically, which needs a majority. A [map](Client::map) is refused.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {

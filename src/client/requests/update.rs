@@ -68,7 +68,7 @@ pub enum Updated {
 }
 
 impl Client {
-    /// Reads a key, modifies it and writes it back. This is the usual way to write.
+    /// Reads a key, modifies it and writes it back. Both the read and the write need a majority.
     ///
     /// `change` receives all of the key's current values (an empty slice if the key is absent). Its result is
     /// written with the context of the read, and therefore replaces exactly those values. `change` can return
@@ -78,11 +78,12 @@ impl Client {
     /// up to five in all. In those rounds `change` finds **its own earlier result** among the values, so it
     /// must be idempotent, like adding to a set. For a change that is not idempotent, such as appending to a
     /// list, use [`update_merging`](Client::update_merging). For counters, use
-    /// [`increment`](Client::increment): an update of a counter is refused.
+    /// [`increment`](Client::increment): an update of a counter or a map is refused. For a change that must be
+    /// linearizable, use [`atomic`](Client::atomic).
     ///
     /// The new value expires when the last of the old ones would have.
     ///
-    /// On a key that has had a conditional write, a concurrent change makes the write fail instead of
+    /// On a [register](Client::put_if), a concurrent change makes the write fail instead of
     /// creating a sibling. The update then starts over with the new value, and keeps trying until the request
     /// deadline.
     ///
@@ -131,7 +132,7 @@ impl Client {
     ///
     /// As with [`update`](Client::update), the change may be committed even though an error is returned.
     ///
-    /// On a key that has had a conditional write, a concurrent change fails the update with
+    /// On a [register](Client::put_if), a concurrent change fails the update with
     /// [`NotApplied`](WriteError::NotApplied), because `change` cannot be called again.
     #[must_use = "the change may be committed despite an error: see `UpdateError::committed`"]
     pub async fn update_merging<M: Into<Bytes>, E: Into<Edit>>(

@@ -32,7 +32,7 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Returns the version of the written value, if known. On a CAS key, later writes always have higher
+    /// Returns the version of the written value, if known. On a register, later writes always have higher
     /// versions, so this can serve as a fencing token.
     #[must_use]
     pub fn version(&self) -> Option<u64> {
