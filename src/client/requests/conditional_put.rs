@@ -40,9 +40,9 @@ impl Client {
     ///
     /// The first successful conditional write turns the key into a *register*, as an
     /// [atomic update](Client::atomic) does. A register never has siblings, and every write to it needs a
-    /// majority. Majority reads of it are linearizable, and [`put_with`](Client::put_with) succeeds only if the
-    /// key has not changed since the read. About a minute after a register is deleted or expires, it becomes a
-    /// plain key again.
+    /// majority. Majority reads of it are linearizable, and [`put_with`](Client::put_with) succeeds only if
+    /// the key has not changed since the read. About a minute after a register is deleted or expires, it
+    /// becomes a plain key again.
     ///
     /// If the condition fails on a plain key, the key stays plain. Conditional writes are refused for a
     /// counter, a map or a key with siblings.

@@ -78,8 +78,8 @@ impl Client {
     /// up to five in all. In those rounds `change` finds **its own earlier result** among the values, so it
     /// must be idempotent, like adding to a set. For a change that is not idempotent, such as appending to a
     /// list, use [`update_merging`](Client::update_merging). For counters, use
-    /// [`increment`](Client::increment): an update of a counter or a map is refused. For a change that must be
-    /// linearizable, use [`atomic`](Client::atomic).
+    /// [`increment`](Client::increment): an update of a counter or a map is refused. For a change that must
+    /// be linearizable, use [`atomic`](Client::atomic).
     ///
     /// The new value expires when the last of the old ones would have.
     ///
