@@ -293,7 +293,10 @@ impl Answer {
 pub(crate) fn read_note(read: &ReadAnswer, values: usize, names: &NodeNames) -> String {
     let mut note = format!("  ({} replied", node_list(names, &read.replies));
     if values > 1 && read.fields.is_empty() {
-        note += &format!("; {values} concurrent values: to resolve them, put a value with this context");
+        // A counter's context cannot replace it.
+        let is_read_only = read.context.as_ref().is_some_and(|context| context.is_read_only());
+        let remedy = if is_read_only { "set the key" } else { "put a value with this context" };
+        note += &format!("; {values} concurrent values: to resolve them, {remedy}");
     }
     if let Some(expires) = read.expires.filter(|_| read.fields.is_empty()) {
         let left = expires.0.saturating_sub(now_ms());

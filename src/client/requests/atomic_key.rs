@@ -99,7 +99,8 @@ impl AtomicKey {
     /// Paxos round. If none of them changes the entry, nothing is written.
     ///
     /// If the key has concurrent values, `function` sees the newest. A change that would drop the others is refused,
-    /// unless it [deletes](AtomicEntry::delete) or [overwrites](AtomicEntry::overwrite) the key. If the key is a [counter](Client::increment), `function` sees the total, and a change replaces the counter.
+    /// unless it [deletes](AtomicEntry::delete) or [overwrites](AtomicEntry::overwrite) the key. If the key is a
+    /// [counter](Client::increment), `function` sees the total, and increments that arrive late are added to its result.
     /// A [map](Client::map) is refused.
     ///
     /// # Errors
@@ -145,7 +146,7 @@ impl AtomicKey {
     }
 
     /// Replaces the value and its TTL. This is faster than an [update](AtomicKey::update), because it does
-    /// not read the key first. Unlike [`Client::set`], it never creates a sibling.
+    /// not read the key first. Unlike [`Client::set`], it never creates a sibling. It also replaces a counter or a map.
     pub async fn set(&self, value: impl Into<Bytes>, ttl: Option<Duration>) -> Result<(), WriteError> {
         let value = value.into();
         let overwrite = move |entry: &mut AtomicEntry| {

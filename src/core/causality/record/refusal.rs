@@ -78,8 +78,8 @@ pub enum Refusal {
     ReusedKey,
     /// A plain write to a register.
     #[error(
-        "the key is a CAS register, so it accepts neither blind puts nor plain increments: use if-absent, if-value, \
-         if-version or an atomic increment, or pass the context from a read"
+        "the key is a CAS register, so it cannot have concurrent values: use a set, if-absent, if-value or \
+         if-version, or pass the context from a read"
     )]
     Register,
     /// The write must not be applied twice, and the record may have dropped the mark of an earlier attempt.
