@@ -64,7 +64,8 @@ impl Scope {
     /// Returns whether the scope contains `key`. If so, it also contains every key that starts with `key`.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.0.iter().any(|prefix| key.starts_with(prefix))
+        // glibc's `memcmp` is slow for an empty slice, whose address is not mapped.
+        self.0.iter().any(|prefix| prefix.is_empty() || key.starts_with(prefix))
     }
 
     /// Returns whether the range lies within one prefix.
