@@ -52,21 +52,21 @@ pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut Repli
         let answer = Answer::Refused(Problem::new(Code::BadRequest, text));
         return env.node.out.push(Output::Respond { session, id, answer });
     }
-    let can_serve = |asked: &DirectKey| {
-        let slot = countable(Slot::of_key(&asked.key), &env.node);
-        slot.is_some_and(|slot| !atomic || slot.read_set().iter().any(|peer| is_witness(*peer, &env.node)))
-    };
-    if env.node.is_disk_behind() || !keys.iter().any(can_serve) {
+    // In a loop of their own, the cache misses of these lookups overlap.
+    let slots = Vec::from_iter(keys.iter().map(|asked| countable(Slot::of_key(&asked.key), &env.node)));
+    let can_serve =
+        |slot: &SlotView<'_>| !atomic || slot.read_set().iter().any(|peer| is_witness(*peer, &env.node));
+    if env.node.is_disk_behind() || !slots.iter().flatten().any(can_serve) {
         return env.node.out.push(Output::Respond { session, id, answer: Answer::Direct(None) });
     }
     let number = env.reads.vectors.last_key_value().map_or(0, |(last, _)| last + 1);
     let found = Vec::from_iter(keys.iter().map(|asked| Err(asked.skipped.unwrap_or(Skipped::Declined))));
     let mut vector = Vector { request: (session, id), wants_values, atomic, found, waiting: 0, bytes: 0 };
-    for (place, DirectKey { key, skipped }) in keys.into_iter().enumerate() {
+    for (place, (DirectKey { key, skipped }, slot)) in keys.into_iter().zip(slots).enumerate() {
         if skipped.is_none()
             && check_key(&key, env.limits.key_bytes_max).is_ok()
             && !env.node.is_disk_behind()
-            && let Some(SlotView { slot, digest, .. }) = countable(Slot::of_key(&key), &env.node)
+            && let Some(SlotView { slot, digest, .. }) = slot
         {
             let request = DiskRequest::ReadHash { slot, key: key.clone(), with_record: wants_values };
             let pending = PendingDirectRead { vector: number, place, key, slot, digest };
