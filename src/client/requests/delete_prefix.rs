@@ -166,7 +166,7 @@ impl DeletePrefix {
     }
 
     fn is_late(&self) -> bool {
-        self.client.cluster.now() > self.last_start
+        self.client.cluster.now() >= self.last_start
     }
 
     /// Counts the matching keys, including leases and regardless of the limit. Deletes nothing.
@@ -194,26 +194,52 @@ impl DeletePrefix {
         let mut done = PrefixDeletion { next: Some(self.after.clone()), ..PrefixDeletion::default() };
         let mut left = self.limit;
         let mut group_keys = if self.ends_at == Moment::NEVER { usize::MAX } else { FIRST_GROUP_KEYS };
-        while let Some(after) = done.next.as_ref().filter(|_| left > 0) {
-            let page = self.page(after, left).await;
+        let mut upcoming = Some(self.page(&self.after, left).await);
+        while let Some(page) = upcoming {
             let page =
                 page.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
             left = left.saturating_sub(page.keys.len() as u64);
-            let mut handled = 0;
-            while handled < page.keys.len() && (handled == 0 || !self.is_late()) {
-                let group = &page.keys[handled..][..group_keys.min(page.keys.len() - handled)];
-                handled += self.delete_keys(group, &mut done).await?;
-                group_keys = group_keys.saturating_add(group.len());
-            }
-            done.next = match page.keys.get(handled) {
-                Some(_) => page.keys[..handled].last().cloned().or(done.next),
-                None => page.next,
+            // The next page is listed meanwhile. A failure need not wait for it.
+            let list = async {
+                let Some(after) = page.next.as_ref().filter(|_| left > 0) else { return Ok(None) };
+                let listed =
+                    future::or(async { Some(self.page(after, left).await) }, self.until(self.last_start));
+                Ok(listed.await)
             };
-            if self.is_late() {
-                break;
-            }
+            (upcoming, ()) =
+                future::try_zip(list, self.delete_page(&page, &mut group_keys, &mut done)).await?;
+            upcoming.take_if(|_| self.is_late());
         }
         Ok(done)
+    }
+
+    /// Returns `None` at the given time.
+    async fn until<T>(&self, at: Moment) -> Option<T> {
+        match at {
+            Moment::NEVER => future::pending().await,
+            at => self.client.cluster.platform.sleep_until(at).await,
+        }
+        None
+    }
+
+    /// Deletes the page's keys in growing groups, until it is late.
+    async fn delete_page(
+        &self,
+        page: &KeyPage,
+        group_keys: &mut usize,
+        done: &mut PrefixDeletion,
+    ) -> Result<(), DeletePrefixError> {
+        let mut handled = 0;
+        while handled < page.keys.len() && (handled == 0 || !self.is_late()) {
+            let group = &page.keys[handled..][..(page.keys.len() - handled).min(*group_keys)];
+            handled += self.delete_keys(group, done).await?;
+            *group_keys = group_keys.saturating_add(group.len());
+        }
+        done.next = match page.keys.get(handled) {
+            Some(_) => page.keys[..handled].last().cloned().or(done.next.take()),
+            None => page.next.clone(),
+        };
+        Ok(())
     }
 
     /// Returns how many of the keys, counted from the first, need nothing more. That is all of them, unless it is late.
@@ -223,14 +249,9 @@ impl DeletePrefix {
         done: &mut PrefixDeletion,
     ) -> Result<usize, DeletePrefixError> {
         let cluster = &self.client.cluster;
-        let timeout = async {
-            match self.ends_at {
-                Moment::NEVER => future::pending().await,
-                at => cluster.platform.sleep_until(at).await,
-            }
-            Err(Problem::new(Code::Timeout, "timed out reading the keys"))
-        };
-        let read = future::or(self.read_keys(keys, done), timeout).await;
+        let read =
+            future::or(async { Some(self.read_keys(keys, done).await) }, self.until(self.ends_at)).await;
+        let read = read.unwrap_or_else(|| Err(Problem::new(Code::Timeout, "timed out reading the keys")));
         let (plain, mut rest) =
             read.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
 

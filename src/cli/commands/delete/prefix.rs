@@ -15,7 +15,7 @@ use crate::output::{self, OutputOptions};
 use crate::requests::session::Session;
 
 /// The number of keys deleted between progress updates.
-const STEP_KEYS: u64 = 1_000;
+const STEP_KEYS: u64 = 10_000;
 
 /// Selects many keys to delete.
 #[derive(Debug, clap::Args)]
