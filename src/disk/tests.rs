@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 
-use starling_core::causality::{Applied, Change, Record, RecordAge};
+use starling_core::causality::{Applied, Change, MergeKind, Record, RecordAge};
 use starling_core::id::Actor;
 use starling_core::wire::keys::KeyRange;
 use starling_storage::log::Untrusted;
@@ -268,7 +268,7 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
     assert!(disk.is_saturated());
     let merged = (200..300).take_while(|number| {
         let change = Change::Merge {
-            is_write_back: false,
+            kind: MergeKind::Plain,
             record: record(1, &value(1)),
             own: Actor(99),
             age: RecordAge::default(),

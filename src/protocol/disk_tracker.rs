@@ -20,7 +20,7 @@ use starling_core::wire::peer::Purpose;
 use starling_core::wire::ring::OfferAnswer;
 
 use crate::output::Output;
-use starling_storage::op::{DiskRequest, HashedRecord, MetaEntry, Ticket};
+use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, MetaEntry, Ticket};
 
 /// Why a disk request was made. Determines which handler receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,6 +166,8 @@ pub enum SyncWaiter {
     /// An operation that this node coordinates is waiting for the record that it read locally to become
     /// durable.
     OwnRead(RequestId, Reply),
+    /// A reply to [`DiskRequest::ReadMany`] is held back, because it has a register's state that is not durable.
+    Records(Box<DiskReply>),
     /// A coordinator waits for a `Stored`.
     Stored {
         to: NodeId,

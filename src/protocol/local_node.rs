@@ -2,7 +2,7 @@
 //! disk and outputs.
 
 use bytes::Bytes;
-use starling_core::causality::{Change, Record, RecordAge};
+use starling_core::causality::{Change, MergeKind, Record, RecordAge};
 use starling_core::id::{Actor, GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -210,10 +210,15 @@ impl LocalNode<'_> {
         self.merge_for(Purpose::Copy, purpose, key, record);
     }
 
-    /// Like [`merge`](LocalNode::merge), for a record that a full disk may have to accept.
+    /// Like [`merge`](LocalNode::merge), for a record that the disk treats according to its purpose.
     pub fn merge_for(&mut self, why: Purpose, purpose: DiskPurpose, key: &Bytes, record: RecordAtEpoch) {
         let RecordAtEpoch { record, epoch } = record;
-        let (age, is_write_back) = (self.slots.age(key, epoch), why == Purpose::WriteBack);
-        self.update(purpose, key, Change::Merge { record, own: self.actor, age, is_write_back });
+        let kind = match why {
+            Purpose::Write | Purpose::Copy => MergeKind::Plain,
+            Purpose::WriteBack => MergeKind::WriteBack,
+            Purpose::FastAccept { base, .. } => MergeKind::FastAccept { base },
+        };
+        let age = self.slots.age(key, epoch);
+        self.update(purpose, key, Change::Merge { record, own: self.actor, age, kind });
     }
 }

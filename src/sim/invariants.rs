@@ -5,6 +5,7 @@ pub mod bounds;
 pub mod common_time;
 pub mod determinism;
 pub(crate) mod durable_outputs;
+pub(crate) mod fast_ballots;
 pub mod hint_removal;
 pub(crate) mod hints_known;
 pub mod honest_answers;

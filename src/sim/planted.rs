@@ -33,7 +33,7 @@ use starling_core::wire::boot::{BootClaim, LogProgress};
 use starling_core::wire::client::{Answer, Health, Outcome, Request};
 use starling_core::wire::digest_read::Equal;
 use starling_core::wire::gossip::{Body, Gossip};
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::peer::{PeerMessage, Purpose};
 use starling_core::wire::ring::RingMessage;
 use starling_protocol::node::{Node, Start};
 use starling_protocol::output::Destination;
@@ -445,6 +445,7 @@ impl BugInjector {
 fn without_progress(mut message: PeerMessage) -> PeerMessage {
     match &mut message {
         PeerMessage::Stored { progress, .. }
+        | PeerMessage::Replicate { purpose: Purpose::FastAccept { progress, .. }, .. }
         | PeerMessage::Fetched { progress, .. }
         | PeerMessage::Equal(Equal { progress, .. })
         | PeerMessage::Forwarded { progress, .. }

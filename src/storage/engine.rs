@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Change, Record, RecordHash, Refusal};
+use starling_core::causality::{Applied, Change, MergeKind, Record, RecordHash, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -191,8 +191,10 @@ impl<S: Store> Engine<S> {
                 DiskReply::KeysListed { ticket, lsn, page: Some(page) }
             }
             DiskRequest::History(query) => DiskReply::History { ticket, reply: self.query_history(query)? },
-            DiskRequest::ReadMany { keys, bytes_max, .. } => {
-                DiskReply::ReadMany { ticket, found: self.read_many(keys, bytes_max)? }
+            DiskRequest::ReadMany { keys, bytes_max, may_wait } => {
+                let (lsn, found) = self.read_many(keys, bytes_max)?;
+                planted!(UnsyncedStatesCopied => let lsn = Lsn(0));
+                DiskReply::ReadMany { ticket, lsn: if may_wait { lsn } else { Lsn(0) }, found }
             }
             DiskRequest::Compare { records, verifies_values } => {
                 let (lsn, is_equal) = self.compare(records, verifies_values)?;
@@ -239,7 +241,7 @@ impl<S: Store> Engine<S> {
         }
         let applied = Record::apply(change, stored);
         let is_exempt = |record: &Record| {
-            let is_write_back = matches!(change, Change::Merge { is_write_back: true, .. });
+            let is_write_back = matches!(change, Change::Merge { kind: MergeKind::WriteBack, .. });
             matches!(change, Change::Compact(_))
                 || self.accepts_deletes && (is_write_back || record.may_be_deletion_of(stored))
         };
@@ -289,9 +291,14 @@ impl<S: Store> Engine<S> {
         Ok(Some(lsn))
     }
 
-    /// Reads keys until their records add up to `bytes_max`. Always reads at least one.
-    fn read_many(&mut self, keys: Vec<Bytes>, bytes_max: u64) -> Result<Vec<(Bytes, Stored)>, StoreError> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+    /// Reads keys until their records add up to `bytes_max`. Always reads at least one. Also returns the latest LSN
+    /// of a register's state among them.
+    fn read_many(
+        &mut self,
+        keys: Vec<Bytes>,
+        bytes_max: u64,
+    ) -> Result<(Lsn, Vec<(Bytes, Stored)>), StoreError> {
+        let (mut found, mut bytes, mut latest_state) = (Vec::new(), 0, Lsn(0));
         for (index, key) in keys.iter().enumerate() {
             if index % READ_AHEAD_KEYS == 0 {
                 self.prefetch_keys(
@@ -299,16 +306,17 @@ impl<S: Store> Engine<S> {
                 );
             }
             let slot = Slot::of_key(key);
-            let Current { stored, .. } = self.current(slot, key)?;
+            let Current { lsn, stored, .. } = self.current(slot, key)?;
             if let Stored::Present(record) = &stored {
                 bytes += record.encoded_len();
+                latest_state = record.accepted().map_or(latest_state, |_| latest_state.max(lsn));
             }
             found.push((key.clone(), stored));
             if bytes >= bytes_max {
                 break;
             }
         }
-        Ok(found)
+        Ok((latest_state, found))
     }
 
     /// Checks whether each key has the given hash. Also returns the latest LSN that the matching records

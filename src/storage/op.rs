@@ -357,6 +357,9 @@ pub enum DiskReply {
     /// Reply to `ReadMany`.
     ReadMany {
         ticket: Ticket,
+        /// The records must not leave the node before the log is synced up to here. A register's state may stand in for
+        /// this replica's promise, which a crash would otherwise undo. Zero unless the request may wait.
+        lsn: Lsn,
         /// Results for a prefix of the requested keys: at least one, and all of them unless `bytes_max` was
         /// reached.
         found: Vec<(Bytes, Stored)>,

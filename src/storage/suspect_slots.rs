@@ -254,12 +254,13 @@ mod tests {
         let other = other.unwrap();
         let present = Stored::Present(record(1, b"v"));
         let found = vec![(key.clone(), present.clone()), (other.clone(), present.clone())];
-        let mut many = DiskReply::ReadMany { ticket: TICKET, found };
+        let mut many = DiskReply::ReadMany { ticket: TICKET, lsn: Lsn(0), found };
         suspects.check_reply(None, &mut many);
         let found = vec![(key, Stored::Lost), (other.clone(), present)];
-        assert_eq!(many, DiskReply::ReadMany { ticket: TICKET, found });
+        assert_eq!(many, DiskReply::ReadMany { ticket: TICKET, lsn: Lsn(0), found });
 
-        let mut many = DiskReply::ReadMany { ticket: TICKET, found: vec![(other.clone(), Stored::Lost)] };
+        let mut many =
+            DiskReply::ReadMany { ticket: TICKET, lsn: Lsn(0), found: vec![(other.clone(), Stored::Lost)] };
         suspects.check_reply(None, &mut many);
         assert!(suspects.slots().contains(&Slot::of_key(&other)));
         assert_eq!(suspects.corrupt(), 2);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ::bytes::Bytes;
 use starling_core::causality::{
-    Applied, Change, Dot, OperationId, Put, PutKind, Record, RecordAge, RecordHash,
+    Applied, Change, Dot, MergeKind, OperationId, Put, PutKind, Record, RecordAge, RecordHash,
 };
 use starling_core::config::AntiEntropyConfig;
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId, Place};
@@ -110,7 +110,7 @@ impl Host {
 
     fn put(&mut self, key: &Bytes, record: &Record) {
         let change = Change::Merge {
-            is_write_back: false,
+            kind: MergeKind::Plain,
             record: record.clone(),
             own: Actor(0),
             age: RecordAge::default(),
@@ -309,7 +309,7 @@ impl World {
                 Effect::Merge { token, key, record, epoch } => {
                     let host = &mut self.hosts[from];
                     let age = RecordAge { read: epoch, ..RecordAge::default() };
-                    let change = Change::Merge { is_write_back: false, record, own: Actor(0), age };
+                    let change = Change::Merge { kind: MergeKind::Plain, record, own: Actor(0), age };
                     let slot = Slot::of_key(&key);
                     let applied = if host.untrusted.contains(&slot) {
                         Applied::Refused(starling_core::causality::Refusal::Lost)

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::siblings::SiblingSet;
 use super::{Dot, KeyState, OperationMark, Operations, RecordAge, Sibling, VersionVector};
+use crate::consensus::Ballot;
 use crate::id::{Actor, GcEpoch};
 
 mod compaction;
@@ -120,14 +121,26 @@ pub enum Change {
         own: Actor,
         /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
-        /// Whether a read waits for the change, so that a disk which accepts only deletes must accept it too.
-        is_write_back: bool,
+        kind: MergeKind,
     },
     /// A retry's announcement.
     Announce(Announcement),
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
     /// replicas agreed, unless it only releases pins.
     Compact(Compact),
+}
+
+/// The conditions under which a [`Change::Merge`] is applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MergeKind {
+    Plain,
+    /// A read waits for the change, so a disk that accepts only deletes accepts it too.
+    WriteBack,
+    /// The record is a register's next state, which its proposer has computed from the state at ballot `base` alone. It
+    /// is refused unless the stored record [adds nothing](Record::adds_nothing_to) to that.
+    FastAccept {
+        base: Option<Ballot>,
+    },
 }
 
 /// The result of a [`Change`].
@@ -254,11 +267,15 @@ impl Record {
         match change {
             Change::Put(put) => Record::apply_put(put, stored),
             Change::Announce(announcement) => Record::apply_announcement(announcement, stored),
-            Change::Merge { record, own, age, .. } => {
+            Change::Merge { record, own, age, kind } => {
                 if age.predates_gc(stored) {
                     return Applied::Refused(Refusal::Collected);
                 }
                 let current = current();
+                planted!(FastAcceptUnchecked => let kind = &MergeKind::Plain);
+                if matches!(kind, MergeKind::FastAccept { base } if !current.adds_nothing_to(*base, record)) {
+                    return Applied::Refused(Refusal::OtherState);
+                }
                 let amnesia = current.has_lost_writes_of(*own, record);
                 let mut merged = match stored {
                     // Stamp a new register with the current GC epoch, so that records read before that GC

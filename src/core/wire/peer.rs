@@ -47,6 +47,7 @@ use super::ring::RingMessage;
 use super::run_history::RunHistory;
 use crate::causality::{OperationId, Record, RecordHash};
 use crate::codec::named;
+use crate::consensus::Ballot;
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::slot::Slot;
@@ -202,6 +203,13 @@ pub enum Purpose {
     WriteBack,
     /// Read repair, or the delivery of a hint. It counts towards no quorum.
     Copy,
+    /// A register's next state, from a proposer that has only its own promise. The replica votes for it if its record
+    /// [adds nothing](Record::adds_nothing_to) to the state at ballot `base`.
+    FastAccept {
+        base: Option<Ballot>,
+        /// The proposer's log position, which covers its promise.
+        progress: LogProgress,
+    },
 }
 
 /// An attempt that must look for other attempts of its write.
@@ -227,6 +235,7 @@ impl PeerMessage {
     pub fn progress(&self) -> Option<LogProgress> {
         match self {
             PeerMessage::Stored { progress, .. }
+            | PeerMessage::Replicate { purpose: Purpose::FastAccept { progress, .. }, .. }
             | PeerMessage::Fetched { progress, .. }
             | PeerMessage::Equal(Equal { progress, .. })
             | PeerMessage::Insert(InsertMessage::Reply { progress, .. })
@@ -300,6 +309,8 @@ pub enum PeerRefusal {
     Unpinned(Vec<OperationId>),
     /// The record has no room to pin another operation.
     TooManyPins,
+    /// The replica has a promise or a value that the sender of a [`Purpose::FastAccept`] has not seen.
+    OtherState,
 }
 
 #[cfg(test)]

@@ -110,9 +110,11 @@ impl From<Refusal> for Problem {
             Refusal::ContextTooLong(_) => problem(Code::ContextTooLong),
             Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => problem(Code::DiskFull),
             Refusal::Overloaded => problem(Code::Overloaded),
-            Refusal::Amnesia | Refusal::Behind | Refusal::Collected | Refusal::TooEarly => {
-                problem(Code::NotReady)
-            }
+            Refusal::Amnesia
+            | Refusal::Behind
+            | Refusal::Collected
+            | Refusal::TooEarly
+            | Refusal::OtherState => problem(Code::NotReady),
             Refusal::Lost => problem(Code::RecordLost),
             Refusal::Forgotten | Refusal::TooManyPins => problem(Code::OperationExpired),
             Refusal::Register => problem(Code::BadRequest).because(Reason::KeyIsARegister),

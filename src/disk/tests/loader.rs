@@ -143,7 +143,7 @@ fn scan(meanwhile: impl FnOnce(&mut Disk), check: impl FnOnce(&Disk, Vec<(Bytes,
     meanwhile(&mut disk);
     loop {
         match replies.pop() {
-            Some(DiskReply::ReadMany { ticket: Ticket(7), found }) => return check(&disk, found),
+            Some(DiskReply::ReadMany { ticket: Ticket(7), found, .. }) => return check(&disk, found),
             Some(_) => {}
             None => disk.wait(Duration::from_millis(50), &mut replies).unwrap(),
         }

@@ -1,6 +1,6 @@
 //! Connects anti-entropy to the rest of the node.
 
-use starling_core::causality::{Change, RecordAge};
+use starling_core::causality::{Change, MergeKind, RecordAge};
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
@@ -81,7 +81,7 @@ impl Node {
                     let slot = Slot::of_key(&key);
                     let age = RecordAge { read: epoch, committed: self.gc_table.newest(slot).committed };
                     let change =
-                        Change::Merge { record, own: self.writes.dots.actor(), age, is_write_back: false };
+                        Change::Merge { record, own: self.writes.dots.actor(), age, kind: MergeKind::Plain };
                     let request = DiskRequest::Update { slot, key, change };
                     self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);
                 }

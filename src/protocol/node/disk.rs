@@ -28,6 +28,10 @@ impl Node {
             return;
         }
         match reply {
+            // Waiters resume in order, so this one does before any GC epoch that was raised after the read.
+            DiskReply::ReadMany { lsn, .. } if !self.disk_tracker.is_durable(lsn) => {
+                self.wait_for_sync(now, lsn, SyncWaiter::Records(Box::new(reply)), out);
+            }
             DiskReply::Applied { ticket, slot, lsn, applied } => {
                 self.membership.runs_mut().on_own_write(lsn);
                 let purpose = self.disk_tracker.take_purpose(ticket);
@@ -306,6 +310,7 @@ impl Node {
     /// Resumes a waiter whose log position is now durable.
     fn on_synced(&mut self, now: Now, waiter: SyncWaiter, out: &mut Vec<Output>) {
         match waiter {
+            SyncWaiter::Records(reply) => self.on_disk(now, *reply, out),
             SyncWaiter::OwnWrite(request) => self.notify_operation(now, request, Event::Logged, out),
             SyncWaiter::OwnRead(request, reply) => {
                 let event = Event::Fetched { from: self.id(), reply };

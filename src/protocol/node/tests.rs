@@ -126,7 +126,7 @@ impl Harness {
                 DiskRequest::ListKeys { .. } => DiskReply::KeysListed { ticket, lsn, page: None },
                 DiskRequest::ReadHash { .. } => DiskReply::ReadHash { ticket, lsn, found: None },
                 DiskRequest::History(_) => panic!("this disk has no history"),
-                DiskRequest::ReadMany { .. } => DiskReply::ReadMany { ticket, found: Vec::new() },
+                DiskRequest::ReadMany { .. } => DiskReply::ReadMany { ticket, lsn, found: Vec::new() },
                 DiskRequest::Compare { records, .. } => DiskReply::Compared {
                     ticket,
                     lsn: Lsn(0),

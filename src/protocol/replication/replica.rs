@@ -36,7 +36,11 @@ pub fn on_replicate(
     env: &mut ReplicationEnv<'_>,
 ) {
     let key = &pending.key.clone();
-    if let Err(reason) = admit_record(digest, key, &pending.record, env) {
+    let is_fast = matches!(pending.purpose, Purpose::FastAccept { .. });
+    planted!(FastAcceptOfAnyDigest if is_fast => let digest = env.node.slots.of_key(key).digest);
+    // A fast accept is also a read: a replica that has lost data cannot tell that its record would have added nothing.
+    let may_read = if is_fast { check_read(digest, key, &env.node) } else { Ok(()) };
+    if let Err(reason) = may_read.and_then(|()| admit_record(digest, key, &pending.record, env)) {
         return env.node.send(pending.from, PeerMessage::Refused { request: pending.request, reason });
     }
     let record = RecordAtEpoch { record: pending.record.clone(), epoch };
@@ -130,6 +134,7 @@ fn reason_for(refusal: Refusal) -> PeerRefusal {
         Refusal::Overloaded => PeerRefusal::Overloaded,
         Refusal::Collected => PeerRefusal::Collected,
         Refusal::TooManyPins => PeerRefusal::TooManyPins,
+        Refusal::OtherState => PeerRefusal::OtherState,
         _ => PeerRefusal::Lost,
     }
 }

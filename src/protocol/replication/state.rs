@@ -28,6 +28,8 @@ pub struct WriteState {
     pub dots: DotIssuer,
     /// Issues the ballots for registers.
     pub ballots: BallotIssuer,
+    /// Whether this node's latest promise took too long to sync for a fast ballot.
+    pub is_promise_slow: bool,
     /// Recently executed increments, for deduplicating retries.
     pub increments: RecentIncrements,
     /// The recent reads of writes with an idempotency key.
@@ -43,6 +45,7 @@ impl WriteState {
         WriteState {
             dots: DotIssuer::new(actor),
             ballots: BallotIssuer::for_registers(actor),
+            is_promise_slow: false,
             increments: RecentIncrements::new(now),
             keyed_reads: KeyedReads::new(now.monotonic),
             insert_acks: PendingAcks::default(),

@@ -18,6 +18,7 @@ use starling_core::wire::gc::GcMessage::{Agreed, Commit, Propose};
 use starling_core::wire::gossip::Body;
 use starling_core::wire::keys::KeysMessage;
 use starling_core::wire::peer::PeerMessage::{self, *};
+use starling_core::wire::peer::Purpose;
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::slots::table::SlotStatus::{Closed, Readable};
@@ -299,7 +300,9 @@ fn slot_to_refuse(node: &Node, input: &Input) -> Option<Slot> {
     let (Input::Peer { message, .. }, Some(view)) = (input, node.ring_view()) else { return None };
     let status = |key: &Bytes| node.slots().status(Slot::of_key(key));
     let (slot, digest, is_open) = match message {
-        Fetch { key, digest, .. } => (Slot::of_key(key), digest, status(key) == Readable),
+        Fetch { key, digest, .. } | Replicate { key, digest, purpose: Purpose::FastAccept { .. }, .. } => {
+            (Slot::of_key(key), digest, status(key) == Readable)
+        }
         Replicate { key, digest, .. } => (Slot::of_key(key), digest, status(key) != Closed),
         Hint { key, digest, .. } => (Slot::of_key(key), digest, true),
         Gc(Propose { slot, digest, .. }) => {

@@ -1,7 +1,7 @@
 //! Sequences of inputs and outputs, with and without a violation.
 
 use starling_check::invariants::fixture::{dot, put, record, written};
-use starling_core::causality::{ClusterSecret, ContextToken, Put, RecordAge};
+use starling_core::causality::{ClusterSecret, ContextToken, MergeKind, Put, RecordAge};
 use starling_core::id::{Actor, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
@@ -102,7 +102,7 @@ impl Scene {
 
     fn merges(&mut self, host: usize, other: &Record, result: &Record) {
         let change = Change::Merge {
-            is_write_back: false,
+            kind: MergeKind::Plain,
             record: other.clone(),
             own: Actor(9),
             age: RecordAge::default(),

@@ -14,6 +14,7 @@ use starling_protocol::{input::Input, node::Node};
 
 use crate::disk::Disk;
 use crate::host::Host;
+use crate::invariants::fast_ballots::{FastBallots, is_early_state};
 use crate::invariants::{durable_outputs::*, preconditions::Preconditions, replica_replies::ReplicaReplies};
 use crate::observer::{Observer, Origin};
 use crate::trace::{key_of, key_of_request};
@@ -36,6 +37,7 @@ pub(super) struct OutputChecks {
     requests: BTreeMap<Origin, (Moment, Input)>,
     preconditions: Preconditions,
     replies: ReplicaReplies,
+    fast_ballots: FastBallots,
     /// The node's digest of the ring before the current input.
     digest: Option<SlotDigest>,
 }
@@ -60,6 +62,7 @@ impl OutputChecks {
         }
         self.preconditions.input(node, (now, clocks), input, replied);
         self.replies.input(node, disk, input);
+        self.fast_ballots.input(input);
         self.digest = node.ring_view().map(RingView::digest);
     }
 
@@ -87,11 +90,15 @@ impl OutputChecks {
                     is_early |= is_early_reply(disk, request, message);
                     key = key_of(request).cloned();
                 }
-                is_early |= is_early_message(node, disk, to, message);
+                is_early |= is_early_message(node, disk, to, message) || is_early_state(disk, message);
                 let request = asked.as_ref().map(|(_, request)| request);
                 let wrong_reply =
                     to.and_then(|to| self.replies.check_message(node, disk, to, request, message));
-                unmet = self.preconditions.check_message(host, now, message).or(wrong_reply);
+                unmet = self
+                    .preconditions
+                    .check_message(host, now, message)
+                    .or(wrong_reply)
+                    .or(self.fast_ballots.check_message(message));
                 response =
                     asked.zip(if let Forwarded { answer, .. } = message { Some(answer) } else { None });
             }
@@ -102,7 +109,8 @@ impl OutputChecks {
                 unmet = self
                     .preconditions
                     .check_disk_request(host, now, request)
-                    .or(self.replies.check_disk_request(request));
+                    .or(self.replies.check_disk_request(request))
+                    .or(self.fast_ballots.check_disk_request(request));
             }
             Output::Notice(_) => {}
         }

@@ -2,7 +2,7 @@ mod crashes;
 mod due_keys;
 
 use starling_core::causality::KeyState::{Mixed, Values};
-use starling_core::causality::{Dot, OperationId, Put, PutKind, RecordAge};
+use starling_core::causality::{Dot, MergeKind, OperationId, Put, PutKind, RecordAge};
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::rng::Rng;
@@ -59,7 +59,7 @@ fn flush_batch(engine: &mut Engine<MemoryStore>) {
 }
 
 fn merge(record: Record) -> Change {
-    Change::Merge { is_write_back: false, record, own: Actor(99), age: RecordAge::default() }
+    Change::Merge { kind: MergeKind::Plain, record, own: Actor(99), age: RecordAge::default() }
 }
 
 #[test]

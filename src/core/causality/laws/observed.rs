@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::causality::{
-    Applied, Change, Dot, OperationId, Put, PutKind, Record, RecordAge, Refusal, VersionVector,
+    Applied, Change, Dot, MergeKind, OperationId, Put, PutKind, Record, RecordAge, Refusal, VersionVector,
 };
 use crate::config::Limits;
 use crate::id::Actor;
@@ -227,7 +227,7 @@ impl Explorer {
     fn receive(&mut self, to: usize, record: Record) -> Result<(), Violation> {
         let replica = &mut self.replicas[to];
         match Record::apply(
-            &Change::Merge { is_write_back: false, record, own: replica.actor, age: RecordAge::default() },
+            &Change::Merge { kind: MergeKind::Plain, record, own: replica.actor, age: RecordAge::default() },
             Some(&replica.record),
         ) {
             Applied::Changed { amnesia: true, .. } => return Err(Violation::FalseAlarm),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::naive::NaiveRecord;
 use crate::causality::{
-    Applied, Change, Dot, OperationId, Put, PutKind, Record, RecordAge, Refusal, VersionVector,
+    Applied, Change, Dot, MergeKind, OperationId, Put, PutKind, Record, RecordAge, Refusal, VersionVector,
 };
 use crate::codec;
 use crate::config::Limits;
@@ -162,8 +162,12 @@ impl Run {
             Step::Merge { from, to } => {
                 let (record, naive) = (self.replicas[from].record.clone(), self.replicas[from].naive.clone());
                 let to = &mut self.replicas[to];
-                let change =
-                    Change::Merge { is_write_back: false, record, own: to.actor, age: RecordAge::default() };
+                let change = Change::Merge {
+                    kind: MergeKind::Plain,
+                    record,
+                    own: to.actor,
+                    age: RecordAge::default(),
+                };
                 let merged = match Record::apply(&change, Some(&to.record)) {
                     Applied::Changed { record, amnesia: false } => record,
                     Applied::Unchanged { record } => {

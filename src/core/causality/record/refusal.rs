@@ -76,6 +76,9 @@ pub enum Refusal {
     /// A write with an idempotency key that another write to the key has had.
     #[error("the idempotency key was already used for a different write; create a new one for each write")]
     ReusedKey,
+    /// A [fast accept](super::MergeKind::FastAccept) whose proposer needs this replica's record first.
+    #[error("the replica has a promise or a value that the proposer has not seen")]
+    OtherState,
     /// A plain write to a register.
     #[error(
         "the key is a CAS register, so it cannot have concurrent values: use a set, if-absent, if-value or \

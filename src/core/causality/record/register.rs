@@ -239,6 +239,20 @@ impl Record {
         self.is_register() && !self.is_settled()
     }
 
+    /// Whether a proposer that has computed `next` from the state at ballot `base` would have learnt nothing from this
+    /// record. A replica with such a record can promise the ballot and accept `next` in one step.
+    #[must_use]
+    pub fn adds_nothing_to(&self, base: Option<Ballot>, next: &Record) -> bool {
+        // Any state replaces plain values, but the first state would have included them.
+        let has_first_values = base.is_none() && !(self.context().is_empty() && self.pins() == 0);
+        self.accepted() <= base
+            && !has_first_values
+            && self.parts.open_sums().is_empty()
+            && self.promised() <= next.promised()
+            && self.closed() <= next.closed()
+            && self.epoch() <= next.epoch()
+    }
+
     /// Makes the register writable again if its marks [are ahead](Operations::are_ahead_of) of node time. Only
     /// a proposer may do this, as part of computing the [next state](Record::next_state).
     ///

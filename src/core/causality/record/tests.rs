@@ -266,7 +266,7 @@ fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
     let lost = after(&before, put(&[dot_a(1)], dot_a(2), "coffee"));
     let detects_amnesia = |record: &Record, own| {
         let change =
-            Change::Merge { is_write_back: false, record: record.clone(), own, age: RecordAge::default() };
+            Change::Merge { kind: MergeKind::Plain, record: record.clone(), own, age: RecordAge::default() };
         match Record::apply(&change, Some(&before)) {
             Applied::Changed { amnesia, .. } => amnesia,
             other => panic!("unexpected merge result: {other:?}"),
@@ -275,7 +275,7 @@ fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
     assert!(detects_amnesia(&lost, Actor(1)), "Ann has forgotten her second write");
     assert!(!detects_amnesia(&lost, Actor(2)), "Bob can merge the same record normally");
     let change = Change::Merge {
-        is_write_back: false,
+        kind: MergeKind::Plain,
         record: before.clone(),
         own: Actor(1),
         age: RecordAge::default(),

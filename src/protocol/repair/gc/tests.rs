@@ -7,7 +7,9 @@ mod slow_scans;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use starling_core::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, PutKind, RecordAge};
+use starling_core::causality::{
+    Change, Dot, MergeKind, OPERATION_LIFETIME, OperationId, Put, PutKind, RecordAge,
+};
 use starling_core::consensus::Ballot;
 use starling_core::id::{ClusterId, Lsn};
 use starling_core::ring::entry::Entry;
@@ -227,7 +229,7 @@ impl ReplicaGroup {
 
     fn store(&mut self, at: usize, key: &Bytes, record: &Record) {
         let change = Change::Merge {
-            is_write_back: false,
+            kind: MergeKind::Plain,
             record: record.clone(),
             own: Actor(0),
             age: RecordAge::default(),
@@ -572,7 +574,7 @@ fn long_context_loses_the_entries_of_former_actors() {
     assert_eq!((compacted.values(), compacted.epoch()), (record.values(), GcEpoch(1)));
     // A record that was read before the round is refused; one that was read after it is merged.
     let merge = |read| Change::Merge {
-        is_write_back: false,
+        kind: MergeKind::Plain,
         record: record.clone(),
         own: Actor(0),
         age: RecordAge { read: GcEpoch(read), committed: GcEpoch(1) },

@@ -132,7 +132,7 @@ impl Harness {
                     Some(record) => (key.clone(), Stored::Present(record.clone())),
                     None => (key, Stored::Absent),
                 });
-                DiskReply::ReadMany { ticket, found: found.collect() }
+                DiskReply::ReadMany { ticket, lsn: Lsn(0), found: found.collect() }
             }
         }
     }

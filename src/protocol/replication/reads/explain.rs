@@ -160,7 +160,8 @@ impl Operation for Explain {
                     PeerRefusal::Lost
                     | PeerRefusal::Collected
                     | PeerRefusal::Unpinned(_)
-                    | PeerRefusal::TooManyPins => Problem::new(Code::RecordLost, "its record is corrupt"),
+                    | PeerRefusal::TooManyPins
+                    | PeerRefusal::OtherState => Problem::new(Code::RecordLost, "its record is corrupt"),
                 };
                 self.on_reply(from, Err(problem), env)
             }

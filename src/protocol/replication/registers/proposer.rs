@@ -16,6 +16,7 @@ use starling_core::wire::client::{Code, Level, Problem};
 use starling_core::wire::peer::{PeerRefusal, Purpose};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::fast_ballot::{self, PROMISE_WAIT_MAX};
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
 use crate::membership::NodeTime;
@@ -51,6 +52,8 @@ const AHEAD_MAX: Duration = Duration::from_secs(10);
 ///
 /// In both phases the proposer sends a record. Each replica merges it, and replies with the merged record
 /// once that is durable. If that is the proposer's state, the reply has only its hash.
+///
+/// The first ballot of most writes is [fast](fast_ballot): it prepares only the local replica.
 #[derive(Debug)]
 pub(crate) struct RegisterProposer {
     request: RequestId,
@@ -65,6 +68,7 @@ pub(crate) struct RegisterProposer {
     ballot: Ballot,
     phase: Phase,
     phase_began: Moment,
+    fast: Option<Fast>,
     /// The requests of this phase.
     round: Round,
     /// Local replies that are waiting for the log to be synced.
@@ -84,6 +88,15 @@ enum Phase {
     Preparing { replies: Vec<(NodeId, Reply)> },
     /// Phase 2: asking the replicas to accept the next state.
     Accepting { state: Record, epoch: GcEpoch, decision: Option<Decision> },
+}
+
+/// The stage of a fast ballot. After the first vote, it goes on as an ordinary one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fast {
+    /// Only the local replica has been asked to promise.
+    Promising,
+    /// The next state, which follows the one at ballot `base`, has been sent to the other replicas only.
+    Unconfirmed { base: Option<Ballot> },
 }
 
 /// The proposer's progress after an event.
@@ -106,8 +119,10 @@ impl RegisterProposer {
         seen: Option<Ballot>,
         env: &mut ReplicationEnv<'_>,
     ) -> RegisterProposer {
+        let fast = fast_ballot::suits(key, &write, env).then_some(Fast::Promising);
         let mut proposer = RegisterProposer::new(request, key, Some(write), seen, env);
-        proposer.begin_ballot(env);
+        proposer.issue_ballot(env);
+        proposer.begin_phase(Phase::Preparing { replies: Vec::new() }, fast, env);
         proposer
     }
 
@@ -125,7 +140,7 @@ impl RegisterProposer {
         match state.accepted().filter(|_| state.is_complete()) {
             Some(ballot) => {
                 proposer.ballot = ballot;
-                proposer.begin_phase(Phase::Accepting { state, epoch, decision: None }, env);
+                proposer.begin_phase(Phase::Accepting { state, epoch, decision: None }, None, env);
             }
             None => proposer.begin_ballot(env),
         }
@@ -148,6 +163,7 @@ impl RegisterProposer {
             ballot: Ballot { round: 0, actor: env.node.actor },
             phase: Phase::Preparing { replies: Vec::new() },
             phase_began: env.node.now.monotonic,
+            fast: None,
             round: Round::resending_after(env.config.resend_after, voters(key, Level::Majority, env), env),
             unsynced: VecDeque::new(),
             highest_seen: seen,
@@ -184,12 +200,16 @@ impl RegisterProposer {
         self.round.quorum.accepted()
     }
 
-    /// Starts the next ballot.
-    ///
+    /// Starts an ordinary ballot.
+    fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
+        self.issue_ballot(env);
+        self.begin_phase(Phase::Preparing { replies: Vec::new() }, None, env);
+    }
+
     /// Ballots are derived from node time. Tombstone GC can therefore remove a register along with its last
     /// ballot: if the key is written again, the new ballots are still higher than any that a lagging replica
     /// remembers.
-    fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
+    fn issue_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
         // If the clocks have jumped back since GC removed the register, only this limit keeps its fencing tokens
         // increasing.
         let collected = env.node.slots.gc_epochs.newest(Slot::of_key(&self.key)).forgotten;
@@ -200,22 +220,32 @@ impl RegisterProposer {
         planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
         self.ballot = env.writes.ballots.issue_from(round, ahead_max, self.highest_seen);
-        self.begin_phase(Phase::Preparing { replies: Vec::new() }, env);
     }
 
-    fn begin_phase(&mut self, phase: Phase, env: &mut ReplicationEnv<'_>) {
-        self.phase = phase;
+    fn begin_phase(&mut self, phase: Phase, fast: Option<Fast>, env: &mut ReplicationEnv<'_>) {
+        (self.phase, self.fast) = (phase, fast);
         self.phase_began = env.node.now.monotonic;
         self.restart_at = Moment::NEVER;
         let is_accepted = matches!(self.phase, Phase::Accepting { .. });
         self.round =
             Round::start(voters(&self.key, if is_accepted { self.w } else { Level::Majority }, env), env);
-        let (record, epoch) = self.message(env);
+        if !self.is_unconfirmed() {
+            self.merge_locally(env);
+        }
+        self.send(env);
+        planted!(FastStateStoredBeforeAVote if self.is_unconfirmed() => self.merge_locally(env));
+    }
+
+    fn is_unconfirmed(&self) -> bool {
+        matches!(self.fast, Some(Fast::Unconfirmed { .. }))
+    }
+
+    fn merge_locally(&self, env: &mut ReplicationEnv<'_>) {
         if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_replica(env.node.id) {
+            let (record, epoch) = self.message(env);
             let record = RecordAtEpoch { record, epoch };
             env.node.merge_for(self.purpose(), DiskPurpose::Operation(self.request), &self.key, record);
         }
-        self.send(env);
     }
 
     fn purpose(&self) -> Purpose {
@@ -240,17 +270,29 @@ impl RegisterProposer {
 
     /// Sends this phase's record to every other reachable replica that has not replied.
     fn send(&self, env: &mut ReplicationEnv<'_>) {
+        let purpose = match self.fast {
+            Some(Fast::Promising) => return,
+            Some(Fast::Unconfirmed { base }) => Purpose::FastAccept { base, progress: env.node.log_progress },
+            None => self.purpose(),
+        };
         let (record, epoch) = self.message(env);
         self.round.send(env, |replica, env| {
-            env.replicate(
-                replica,
-                self.request,
-                self.ballot.actor,
-                &self.key,
-                (&record, epoch),
-                self.purpose(),
-            )
+            env.replicate(replica, self.request, self.ballot.actor, &self.key, (&record, epoch), purpose)
         });
+    }
+
+    /// Continues a fast ballot as an ordinary one, provided that it has sent nothing yet.
+    fn prepare_all(&mut self, env: &mut ReplicationEnv<'_>) {
+        if self.fast.take_if(|fast| *fast == Fast::Promising).is_some() {
+            self.send(env);
+        }
+    }
+
+    fn count_vote(&mut self, from: NodeId, env: &mut ReplicationEnv<'_>) {
+        self.round.quorum.accept(from);
+        if self.fast.take().is_some() {
+            self.merge_locally(env);
+        }
     }
 
     /// Handles an event, ignoring any that do not concern the proposer.
@@ -274,7 +316,7 @@ impl RegisterProposer {
     /// Handles the hash of a replica's merged record. A late reply to an earlier message has another hash.
     fn on_vote(&mut self, from: NodeId, hash: RecordHash, env: &mut ReplicationEnv<'_>) -> Step {
         if matches!(&self.phase, Phase::Accepting { state, .. } if state.hash(&self.key) == hash) {
-            self.round.quorum.accept(from);
+            self.count_vote(from, env);
         }
         self.step(env)
     }
@@ -302,7 +344,7 @@ impl RegisterProposer {
             Phase::Accepting { .. }
                 if record.promised() == Some(self.ballot) && record.accepted() == Some(self.ballot) =>
             {
-                self.round.quorum.accept(from);
+                self.count_vote(from, env);
             }
             // A late reply to an earlier message.
             Phase::Preparing { .. } | Phase::Accepting { .. } => {}
@@ -346,7 +388,8 @@ impl RegisterProposer {
 
     /// Advances to the next phase if a quorum has agreed.
     fn step(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
-        if self.round.quorum.status() != QuorumStatus::Reached {
+        let is_fast = self.fast == Some(Fast::Promising) && self.round.quorum.accepted() == [env.node.id];
+        if self.round.quorum.status() != QuorumStatus::Reached && !is_fast {
             return Step::Pending;
         }
         match &mut self.phase {
@@ -386,7 +429,8 @@ impl RegisterProposer {
                 }
                 let (state, decision) = merged.next_state(self.ballot, self.write.as_ref(), now);
                 self.may_be_done |= matches!(decision, Some(Decision::Done(_)));
-                self.begin_phase(Phase::Accepting { state, epoch, decision }, env);
+                let fast = is_fast.then_some(Fast::Unconfirmed { base: merged.accepted() });
+                self.begin_phase(Phase::Accepting { state, epoch, decision }, fast, env);
                 Step::Pending
             }
             Phase::Accepting { state, decision, .. } => Step::Chosen(state.clone(), *decision),
@@ -414,6 +458,17 @@ impl RegisterProposer {
     /// Handles a replica's refusal to merge the record.
     fn on_refusal(&mut self, from: NodeId, reason: &PeerRefusal, env: &mut ReplicationEnv<'_>) -> Step {
         match reason {
+            // Unlike an ordinary ballot, a fast one cannot delete on a full disk.
+            PeerRefusal::OtherState | PeerRefusal::DiskFull if self.is_unconfirmed() => {
+                planted!(FastBallotReused => { self.begin_phase(Phase::Preparing { replies: Vec::new() }, None, env); return Step::Pending });
+                self.begin_ballot(env);
+                Step::Pending
+            }
+            // Another replica has voted since, so this one can get the state as an ordinary accept.
+            PeerRefusal::OtherState if !self.is_preparing() => {
+                self.send(env);
+                Step::Pending
+            }
             PeerRefusal::Lost | PeerRefusal::Rebuilding | PeerRefusal::DiskFull => self.decline(from, env),
             // The replica has completed a GC round since the state was read.
             PeerRefusal::Collected => {
@@ -424,11 +479,13 @@ impl RegisterProposer {
             | PeerRefusal::NotReady
             | PeerRefusal::Overloaded
             | PeerRefusal::Unpinned(_)
-            | PeerRefusal::TooManyPins => Step::Pending,
+            | PeerRefusal::TooManyPins
+            | PeerRefusal::OtherState => Step::Pending,
         }
     }
 
-    fn decline(&mut self, replica: NodeId, env: &ReplicationEnv<'_>) -> Step {
+    fn decline(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) -> Step {
+        self.prepare_all(env);
         self.round.quorum.decline(replica);
         if self.round.quorum.status() != QuorumStatus::Impossible {
             return Step::Pending;
@@ -447,17 +504,26 @@ impl RegisterProposer {
         let record = match applied.into_record() {
             Ok(record) => record,
             Err(Refusal::Collected) => {
+                self.prepare_all(env);
                 self.restart_soon(env);
                 return Step::Pending;
             }
             Err(_) => return self.decline(env.node.id, env),
         };
+        let stays_fast = |write| fast_ballot::goes_on(&record, self.ballot, write, env);
+        if self.fast == Some(Fast::Promising) && !self.write.as_ref().is_some_and(stays_fast) {
+            self.prepare_all(env);
+        }
         self.unsynced.push_back(env.node.slots.reply(Slot::of_key(&self.key), Some(record)));
+        planted!(FastAcceptBeforeThePromiseIsDurable if self.fast == Some(Fast::Promising) => return self.on_logged(env));
         Step::Pending
     }
 
     /// Counts the oldest pending local reply, which is now durable.
     fn on_logged(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
+        if self.is_preparing() {
+            env.writes.is_promise_slow = env.node.now.monotonic >= self.phase_began + PROMISE_WAIT_MAX;
+        }
         match self.unsynced.pop_front() {
             Some(reply) if env.node.slots.is_readable(&self.key) => self.on_reply(env.node.id, reply, env),
             Some(_) => self.decline(env.node.id, env),
@@ -478,6 +544,10 @@ impl RegisterProposer {
         if env.node.now.monotonic >= self.restart_at {
             self.begin_ballot(env);
         }
+        if env.node.now.monotonic >= self.promise_due() {
+            env.writes.is_promise_slow = true;
+            self.prepare_all(env);
+        }
         match self.round.on_deadline(env) {
             Timeout::Wait => {}
             Timeout::Resend => {
@@ -490,12 +560,20 @@ impl RegisterProposer {
     }
 
     pub(crate) fn wait(&self) -> Wait {
-        if self.restart_at < Moment::NEVER { Wait::Contention } else { self.round.wait() }
+        match self.fast {
+            _ if self.restart_at < Moment::NEVER => Wait::Contention,
+            Some(Fast::Promising) => Wait::LocalDisk,
+            _ => self.round.wait(),
+        }
     }
 
     /// When the proposer next needs an [`Event::Deadline`].
     pub(crate) fn due(&self) -> Moment {
-        self.round.due().min(self.restart_at)
+        self.round.due().min(self.restart_at).min(self.promise_due())
+    }
+
+    fn promise_due(&self) -> Moment {
+        if self.fast == Some(Fast::Promising) { self.phase_began + PROMISE_WAIT_MAX } else { Moment::NEVER }
     }
 }
 

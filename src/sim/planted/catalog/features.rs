@@ -1,8 +1,8 @@
 //! Planted bugs in listings, TTLs, counters, registers, watches, digest reads, bulk inserts and direct reads.
 
 use starling_check::invariants::Invariant::{
-    Counters, DurableReads, Expiry, HonestAnswers, Inserts, ListedKeys, NoLostWrite, Registers, RegularReads,
-    Watches,
+    Counters, DurableOutputs, DurableReads, Expiry, HonestAnswers, Inserts, ListedKeys, NoLostWrite,
+    Preconditions, Registers, RegularReads, Watches,
 };
 
 use super::OWN;
@@ -84,6 +84,48 @@ entries! {
         seen_in: OWN,
         profile: profiles::REGISTERS,
         checkers: &[Registers],
+        budget: 200,
+    }
+    FastAcceptBeforeThePromiseIsDurable {
+        name: "a fast accept leaves before the proposer's promise is durable",
+        seen_in: OWN,
+        profile: profiles::YOUNG_REGISTERS,
+        checkers: &[DurableOutputs],
+        budget: 10,
+    }
+    FastStateStoredBeforeAVote {
+        name: "a proposer stores the state of its fast accept before any vote",
+        seen_in: OWN,
+        profile: profiles::YOUNG_REGISTERS,
+        checkers: &[Preconditions, Registers],
+        budget: 20,
+    }
+    FastBallotReused {
+        name: "a refused fast accept is followed by a prepare at the same ballot",
+        seen_in: OWN,
+        profile: profiles::REGISTERS_WITH_LATE_VOTES,
+        checkers: &[Preconditions],
+        budget: 20,
+    }
+    FastAcceptUnchecked {
+        name: "a replica votes for a fast accept whatever its record holds",
+        seen_in: OWN,
+        profile: profiles::REGISTERS_WITH_LATE_VOTES,
+        checkers: &[Registers],
+        budget: 200,
+    }
+    FastAcceptOfAnyDigest {
+        name: "a replica votes for a fast accept that carries a different slot digest",
+        seen_in: OWN,
+        profile: profiles::REGISTERS_ON_LOST_DISKS,
+        checkers: &[Preconditions],
+        budget: 200,
+    }
+    UnsyncedStatesCopied {
+        name: "repair copies a register's state before it is durable",
+        seen_in: OWN,
+        profile: profiles::REPAIRED_REGISTERS,
+        checkers: &[DurableOutputs],
         budget: 200,
     }
     VotesAgainstPromises {

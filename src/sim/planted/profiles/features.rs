@@ -184,6 +184,23 @@ pub(in super::super) const YOUNG_REGISTERS: Profile = Profile {
     ..SWARM
 };
 
+pub(in super::super) const REGISTERS_ON_LOST_DISKS: Profile = Profile {
+    description: "3 nodes; registers, each written by three clients; crashes, 30% of which lose the disk",
+    client_count: Some(2),
+    clients: REGISTERS.clients,
+    ..LOST_DISKS
+};
+
+/// Anti-entropy runs while registers wait for their syncs.
+pub(in super::super) const REPAIRED_REGISTERS: Profile = Profile {
+    description: "3 nodes; registers, each written by three clients; slow syncs; partitions",
+    faults: |swarm| {
+        *swarm = single_faults(&[FaultKind::Partition], 1_000, 2_000);
+        swarm.sync_max = Duration::from_millis(200);
+    },
+    ..YOUNG_REGISTERS
+};
+
 /// Coordinators learn late which state of a register was chosen.
 pub(in super::super) const REGISTERS_WITH_LATE_VOTES: Profile = Profile {
     description: "3 nodes; registers, each written by three clients; 20% of messages heavily delayed",

@@ -50,7 +50,7 @@ impl Model {
             let page = self.engine.due_page(&query).unwrap().keys;
             let keys = Vec::from_iter(page.entries.into_iter().map(|(key, _)| key));
             meanwhile(self);
-            listed.extend(self.engine.read_many(keys, u64::MAX).unwrap().into_iter().map(|(key, _)| key));
+            listed.extend(self.engine.read_many(keys, u64::MAX).unwrap().1.into_iter().map(|(key, _)| key));
             let Some(last) = page.next else { return listed };
             query.after = Some(last);
         }

@@ -8,11 +8,12 @@ use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write};
 use starling_core::wire::gc::GcState;
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use crate::output::{Destination, Output};
 use crate::replication::harness::{
-    B, C, Harness, WALL, fetched, get, key, operation, outcome, put_with, write_of, written, written_answer,
+    B, C, Harness, WALL, equal, fetched, get, key, operation, outcome, put_with, write_of, written,
+    written_answer,
 };
 
 fn conditional(condition: Condition, value: &'static str) -> Write {
@@ -43,9 +44,23 @@ fn run_disk(harness: &mut Harness) -> Vec<Output> {
     out
 }
 
+/// Sends a write whose ballot takes both phases.
+fn send_ordinary(harness: &mut Harness, request: Request) {
+    harness.writes.is_promise_slow = true;
+    harness.send_request(request);
+}
+
+/// Runs a put of a new key until its fast accept has been sent, and returns the proposed state.
+fn proposed_fast(harness: &mut Harness) -> Record {
+    harness.send_request(put_if(Condition::Absent, 1));
+    run_disk(harness);
+    assert!(harness.fetched_from(B, None).is_empty() && harness.run_disk().is_empty(), "no sync yet");
+    sent_to(C, &harness.sync_disk()).remove(0)
+}
+
 /// Runs a put until two replicas have promised its ballot, and returns the proposed state.
 fn proposed(harness: &mut Harness, request: Request) -> Record {
-    harness.send_request(request);
+    send_ordinary(harness, request);
     harness.run_disk();
     harness.sync_disk();
     let out = harness.fetched_from(B, harness.records.get(&key()).cloned().as_ref());
@@ -69,9 +84,37 @@ fn put_commits_when_a_majority_has_accepted_it() {
 }
 
 #[test]
-fn put_is_not_proposed_if_gc_has_forgotten_its_operation_since_it_started() {
+fn fast_ballot_stores_its_state_after_the_first_vote() {
+    let mut harness = Harness::new();
+    let state = proposed_fast(&mut harness);
+    assert!(run_disk(&mut harness).is_empty() && harness.stored().accepted().is_none());
+    assert!(harness.receive(B, equal(harness.request(), &state)).is_empty());
+    assert_eq!(outcome(&run_disk(&mut harness)), (Outcome::Committed, None));
+    assert_eq!(harness.stored(), state);
+}
+
+#[test]
+fn refused_fast_accept_is_followed_by_a_higher_ballot() {
+    let mut harness = Harness::new();
+    let state = proposed_fast(&mut harness);
+    let promise = sent_to(C, &harness.refused_by(B, PeerRefusal::OtherState)).remove(0);
+    assert!(promise.promised() > state.promised() && promise.accepted().is_none());
+}
+
+#[test]
+fn fast_ballot_prepares_the_other_replicas_if_the_local_disk_hangs() {
     let mut harness = Harness::new();
     harness.send_request(put_if(Condition::Absent, 1));
+    run_disk(&mut harness);
+    harness.fetched_from(B, None);
+    let promise = sent_to(B, &harness.wait_for(Duration::from_millis(20))).remove(0);
+    assert!(promise.is_unsettled() && harness.writes.is_promise_slow);
+}
+
+#[test]
+fn put_is_not_proposed_if_gc_has_forgotten_its_operation_since_it_started() {
+    let mut harness = Harness::new();
+    send_ordinary(&mut harness, put_if(Condition::Absent, 1));
     run_disk(&mut harness);
     let promise = sent_to(B, &harness.fetched_from(B, None)).remove(0);
     run_disk(&mut harness);
@@ -130,7 +173,7 @@ fn writes_to_one_key_are_serialised_and_pass_their_result_to_the_next() {
         Request::Write(write)
     };
     let mut harness = Harness::new();
-    harness.send_request(put_if(Condition::Absent, 1));
+    send_ordinary(&mut harness, put_if(Condition::Absent, 1));
     let first = harness.request();
     assert!(harness.send_request(other(2)).is_empty());
     run_disk(&mut harness);
@@ -181,7 +224,8 @@ fn put_with_a_context_replaces_a_register_unless_that_has_changed() {
     let with_context = |nonce| {
         Request::Write(Write { operation: operation(nonce), ..put_with(Some(seen.clone()), "newer") })
     };
-    harness.send_request(with_context(2));
+    run_disk(&mut harness);
+    send_ordinary(&mut harness, with_context(2));
     let out: Vec<Output> = (0..3).flat_map(|_| run_disk(&mut harness)).collect();
     let promise = sent_to(B, &out).remove(0);
     let second = sent_to(C, &harness.fetched_from(B, Some(&first.merged(&promise)))).remove(0);
