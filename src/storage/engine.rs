@@ -1,4 +1,27 @@
 //! The storage engine: turns disk requests into groups of log entries and batches for the store.
+//!
+//! One caller at a time executes all updates in order, and whatever arrives while a group is being synced
+//! joins the next group (group commit). *Patterns of Distributed Systems* calls these Singular Update Queue
+//! and Request Batch.
+//!
+//! # Driving the engine
+//! 1. [`submit`](Engine::submit) executes a request immediately and replies *applied*.
+//! 2. [`take_group`](Engine::take_group) returns the next group to write and sync, one at a time. Then
+//!    [`synced`](Engine::synced) replies *durable*. A failed sync is never retried; the node stops.
+//! 3. When the memtable is [large enough](Engine::unflushed_bytes), flush it. [`take_flush_batch`](Engine::take_flush_batch)
+//!    returns the next batch for the store, one at a time and from synced entries only. Call
+//!    [`flushed`](Engine::flushed) once it is written.
+//! 4. Submit `DropCorrupt` only while no batch is in flight.
+//! 5. Periodically, with no batch in flight, call `Store::replace(&[], engine.flushed_through())`,
+//!    `Store::checkpoint` and then [`checkpoint`](Engine::checkpoint). Once that entry is synced, segments
+//!    that end at or before the low-water mark can be freed.
+//!
+//! # Read consistency
+//! A key whose latest entry has not reached the store is found in the memtable, so a read sees every earlier
+//! update. The reply includes the LSN of the latest entry that the record depends on. The node responds to a
+//! client only once that entry is durable, so a crash cannot roll back what was read. The node does not wait
+//! for later entries: if it waited until the key had *no* pending entries, a read of a busy key might never
+//! finish.
 
 mod comparison;
 mod history;
@@ -6,94 +29,34 @@ mod listing;
 mod lookup;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod state;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_core::causality::{Applied, Change, MergeKind, Record, RecordHash, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
-use starling_core::stored_value::{StoredValue, claimed_hash, encode_into};
+use starling_core::stored_value::{StoredValue, encode_into};
 use starling_core::wire::frame::LARGE_BYTES;
 
 pub use self::comparison::{Depth, WARMED_SLOT_RECORDS_MAX};
 pub use self::listing::KeyScan;
 use self::lookup::Current;
+pub use self::state::Engine;
 use super::cache::RecordCache;
 use super::encoded::Encoded;
 pub use super::flush_batch::FlushBatch;
-use super::history::ChangeHistory;
 use super::log::{Checkpoint, Entry, Group, Untrusted};
-use super::memtable::{IndexUpdate, Memtable, Version};
-use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
+use super::memtable::{IndexUpdate, Version};
+use super::op::{DiskReply, DiskRequest, PerKey, Stored, Ticket};
 use super::replay::{Replay, replace_meta};
 use super::store::{Store, StoreError};
-use super::sums::Sums;
-
-/// A commit group accepts no more entries once it reaches this size, which bounds the size of a single log
-/// write.
-const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// A request for many keys prefetches this many at a time from the store.
 const READ_AHEAD_KEYS: usize = 32;
-
-/// A node's storage engine. It is synchronous and does no I/O of its own, so the real disk and the simulated
-/// one can both drive it.
-///
-/// One caller at a time executes all updates in order, and whatever arrives while a group is being synced
-/// joins the next group (group commit). *Patterns of Distributed Systems* calls these Singular Update Queue
-/// and Request Batch.
-///
-/// # Driving the engine
-/// 1. [`submit`](Engine::submit) executes a request immediately and replies *applied*.
-/// 2. [`take_group`](Engine::take_group) returns the next group to write and sync, one at a time. Then
-///    [`synced`](Engine::synced) replies *durable*. A failed sync is never retried; the node stops.
-/// 3. When the memtable is [large enough](Engine::unflushed_bytes), flush it. [`take_flush_batch`](Engine::take_flush_batch)
-///    returns the next batch for the store, one at a time and from synced entries only. Call
-///    [`flushed`](Engine::flushed) once it is written.
-/// 4. Submit `DropCorrupt` only while no batch is in flight.
-/// 5. Periodically, with no batch in flight, call `Store::replace(&[], engine.flushed_through())`,
-///    `Store::checkpoint` and then [`checkpoint`](Engine::checkpoint). Once that entry is synced, segments
-///    that end at or before the low-water mark can be freed.
-///
-/// # Read consistency
-/// A key whose latest entry has not reached the store is found in the memtable, so a read sees every earlier
-/// update. The reply includes the LSN of the latest entry that the record depends on. The node responds to a
-/// client only once that entry is durable, so a crash cannot roll back what was read. The node does not wait
-/// for later entries: if it waited until the key had *no* pending entries, a read of a busy key might never
-/// finish.
-#[derive(Debug)]
-pub struct Engine<S> {
-    store: S,
-    meta: BTreeMap<MetaKey, Bytes>,
-    sums: Sums,
-    memtable: Memtable,
-    /// Never holds a key that is in the memtable.
-    cache: RecordCache,
-    /// The memory budget shared by the memtable and the cache. The cache gets whatever the memtable leaves.
-    memory_bytes: u64,
-    history: ChangeHistory,
-    /// Scratch buffer for encoding small records, reused so that it stays in the CPU cache.
-    encoded: Vec<u8>,
-    /// Groups waiting to be written. The last one still accepts entries.
-    groups: VecDeque<Group>,
-    /// The last LSN and the size in bytes of the group being written.
-    in_flight: Option<(Lsn, usize)>,
-    is_batch_in_flight: bool,
-    last: Lsn,
-    synced: Lsn,
-    flushed: Lsn,
-    largest_read: Cell<usize>,
-    recovered: Lsn,
-    /// Slots that have been checked against their checksums since startup.
-    verified: SlotSet,
-    is_warming_up: bool,
-    refusing: Option<Refusal>,
-    /// Whether deletes are exempt from `refusing`.
-    accepts_deletes: bool,
-}
 
 impl<S: Store> Engine<S> {
     /// Recovers an engine from a store and the replay of its log. Pass an empty replay for a new directory.
@@ -347,38 +310,6 @@ impl<S: Store> Engine<S> {
         Ok((newest, is_equal))
     }
 
-    fn log(&mut self, entry: &Entry) -> Lsn {
-        self.append(|group| group.push(entry))
-    }
-
-    /// Calls `push` to add one entry to the open group.
-    fn append(&mut self, push: impl FnOnce(&mut Group) -> Lsn) -> Lsn {
-        if self.groups.back().is_none_or(|group| group.len() >= GROUP_BYTES_MAX) {
-            self.groups.push_back(Group::new(Lsn(self.last.0 + 1)));
-        }
-        if let Some(group) = self.groups.back_mut() {
-            self.last = push(group);
-        }
-        self.last
-    }
-
-    fn count_and_keep(
-        &mut self,
-        slot: Slot,
-        key: &[u8],
-        value: Option<Encoded<'_>>,
-        update: Option<IndexUpdate>,
-        version: Version,
-    ) {
-        let hash = value.map_or(RecordHash::ABSENT, |value| claimed_hash(value.bytes()));
-        self.sums.change(slot, version.old, hash);
-        let had_record = version.old.0 != 0;
-        planted!(CacheKeepsRemoved => let had_record = false);
-        let take_cached = || had_record.then(|| self.cache.remove(slot, key))?;
-        self.memtable.insert(slot, key, value, update, version, take_cached);
-        self.cache.shrink_to(self.cache_bytes_max());
-    }
-
     /// Returns the next group to write and sync, or `None` if there is none or the previous one is still in
     /// flight.
     pub fn take_group(&mut self) -> Option<Group> {
@@ -444,89 +375,6 @@ impl<S: Store> Engine<S> {
             sums: self.sums.iter().collect(),
         };
         self.log(&Entry::Checkpoint(checkpoint))
-    }
-
-    /// The checksum (record count and hash sum) of every slot, including unsynced updates.
-    #[must_use]
-    pub fn sums(&self) -> &Sums {
-        &self.sums
-    }
-
-    /// Whether everything recovered from the log has been flushed to the store.
-    #[must_use]
-    pub fn is_replayed(&self) -> bool {
-        self.flushed >= self.recovered
-    }
-
-    /// The node's metadata: durable state other than records.
-    #[must_use]
-    pub fn meta(&self) -> &BTreeMap<MetaKey, Bytes> {
-        &self.meta
-    }
-
-    #[must_use]
-    pub fn store(&self) -> &S {
-        &self.store
-    }
-
-    /// The store, for a caller that flushes to it on the same thread.
-    pub fn store_mut(&mut self) -> &mut S {
-        &mut self.store
-    }
-
-    /// Drops the engine but keeps the store, as a crash would.
-    #[must_use]
-    pub fn into_store(self) -> S {
-        self.store
-    }
-
-    /// The LSN of the latest entry.
-    #[must_use]
-    pub fn last(&self) -> Lsn {
-        self.last
-    }
-
-    /// The log is synced up to this LSN.
-    #[must_use]
-    pub fn synced_through(&self) -> Lsn {
-        self.synced
-    }
-
-    /// Everything up to this LSN has been flushed to the store.
-    #[must_use]
-    pub fn flushed_through(&self) -> Lsn {
-        self.flushed
-    }
-
-    /// The approximate size of the memtable in bytes.
-    #[must_use]
-    pub fn unflushed_bytes(&self) -> u64 {
-        self.memtable.bytes()
-    }
-
-    /// The part of [`unflushed_bytes`](Engine::unflushed_bytes) that must wait for the next flush.
-    #[must_use]
-    pub fn next_flush_bytes(&self) -> u64 {
-        self.memtable.active_bytes()
-    }
-
-    /// The size of the log entries that have not been synced yet.
-    #[must_use]
-    pub fn unsynced_bytes(&self) -> u64 {
-        let in_flight = self.in_flight.map_or(0, |(_, bytes)| bytes);
-        (self.groups.iter().map(Group::len).sum::<usize>() + in_flight) as u64
-    }
-
-    /// The LSN up to which the flush in progress reaches, or else the next one would.
-    #[must_use]
-    pub fn flush_end(&self) -> Lsn {
-        self.memtable.flush_end().unwrap_or(self.last)
-    }
-
-    /// Whether a flush is in progress, so that more batches will follow.
-    #[must_use]
-    pub fn is_flushing(&self) -> bool {
-        self.memtable.is_flushing()
     }
 }
 

@@ -46,7 +46,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoded::Encoded;
 use super::op::MetaKey;
-use super::replay::Replay;
 use super::sums::SlotSum;
 
 const MAGIC: [u8; 4] = *b"STLG";
@@ -314,16 +313,16 @@ pub struct Scan {
     pub checkpoint: Checkpoint,
 }
 
-/// Validates a log segment by segment, and finds the checkpoint from which a [`Replay`] starts.
+/// Validates a log segment by segment, and finds the checkpoint from which the [replay](crate::replay) starts.
 ///
 /// A bad group is a torn write in two cases: if no valid group follows it, or if a *later segment* starts at
 /// the LSN that the bad group would have had, which means that an earlier recovery discarded the group.
 /// Anything else is [`Untrusted`].
 #[derive(Clone, Debug)]
 pub struct Scanner {
-    log: LogId,
+    pub(super) log: LogId,
     has_entries: bool,
-    scan: Scan,
+    pub(super) scan: Scan,
 }
 
 impl Scanner {
@@ -369,12 +368,6 @@ impl Scanner {
     #[must_use]
     pub fn end(&self) -> Lsn {
         self.scan.end
-    }
-
-    /// Starts the replay, which must be given the same segments.
-    #[must_use]
-    pub fn finish(self) -> Replay {
-        Replay::new(self.log, self.scan)
     }
 
     fn take(&mut self, header: &Header<'_>, generation: u64) -> Result<(), Untrusted> {

@@ -27,15 +27,20 @@ pub struct Replay {
     pub(super) through: Lsn,
 }
 
-impl Replay {
-    pub(super) fn new(log: LogId, scan: Scan) -> Replay {
+impl Scanner {
+    /// Starts the replay, which must be given the same segments.
+    #[must_use]
+    pub fn finish(self) -> Replay {
+        let Scanner { log, scan, .. } = self;
         let meta = scan.checkpoint.meta.iter().cloned().collect();
         let sums = scan.checkpoint.sums.iter().copied().collect();
         let mut history = ChangeHistory::default();
         history.begin_after(scan.start);
         Replay { log, meta, sums, memtable: Memtable::default(), history, through: scan.start, scan }
     }
+}
 
+impl Replay {
     /// Scans and replays a log that is in memory, given each segment's generation and bytes.
     pub fn of<'a>(
         log: LogId,

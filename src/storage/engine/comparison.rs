@@ -8,13 +8,14 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
 
-use super::super::encoded::Encoded;
-use super::super::log::Entry;
-use super::super::op::CorruptionKind;
-use super::super::record_map::KeyValue;
-use super::super::store::{Store, StoreError};
-use super::super::sums::{SlotSum, Sums};
-use super::{Engine, Version};
+use super::state::Engine;
+use crate::encoded::Encoded;
+use crate::log::Entry;
+use crate::memtable::Version;
+use crate::op::CorruptionKind;
+use crate::record_map::KeyValue;
+use crate::store::{Store, StoreError};
+use crate::sums::{SlotSum, Sums};
 
 /// The verification of a larger slot reads no values, because the cache could hold only a small part of such a store.
 pub const WARMED_SLOT_RECORDS_MAX: u64 = 64;

@@ -7,9 +7,9 @@ use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_core::wire::history::{HistoryQuery, HistoryReply};
 
-use super::super::op::Stored;
-use super::super::store::{Store, StoreError};
-use super::Engine;
+use super::state::Engine;
+use crate::op::Stored;
+use crate::store::{Store, StoreError};
 
 /// A snapshot stops after this many bytes of records.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 20;

@@ -10,10 +10,10 @@ use starling_core::stored_value::claimed_hash;
 use starling_core::time::WallTime;
 use starling_core::wire::keys::{KEY_PAGE_BYTES_MAX, KeyPage, KeyRange};
 
-use super::super::encoded::Encoded;
-use super::super::op::{DuePage, DueQuery, Page};
-use super::super::store::{DUE_KEYS_MAX, Store, StoreError};
-use super::Engine;
+use super::state::Engine;
+use crate::encoded::Encoded;
+use crate::op::{DuePage, DueQuery, Page};
+use crate::store::{DUE_KEYS_MAX, Store, StoreError};
 
 /// A page read from the store, and its last key if more may follow.
 type StoredPage<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
@@ -64,7 +64,7 @@ impl<S: Store> Engine<S> {
         Ok(DuePage { keys: Page { entries, next }.limited_to(query.keys_max.max(1)), next_due, scanned })
     }
 
-    /// Starts a [`DiskRequest::ListKeys`](super::super::op::DiskRequest::ListKeys), without reading the store.
+    /// Starts a [`DiskRequest::ListKeys`](crate::op::DiskRequest::ListKeys), without reading the store.
     pub fn scan_keys(&self, range: KeyRange, keys_max: usize, now: Option<WallTime>) -> KeyScan {
         let (keys_max, mut lsn) = (keys_max.max(1), Lsn(0));
         let unindexed = self.memtable.unindexed(&range).take(keys_max.saturating_add(1));

@@ -6,12 +6,12 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::{Corrupt, PREFIX, StoredValue, claimed_hash};
 
-use super::super::cache::RecordCache;
-use super::super::encoded::Encoded;
-use super::super::op::{DiskRequest, HashedRecord, Stored};
-use super::super::record_map::{KeyValue, Location};
-use super::super::store::{Store, StoreError};
-use super::Engine;
+use super::state::Engine;
+use crate::cache::RecordCache;
+use crate::encoded::Encoded;
+use crate::op::{DiskRequest, HashedRecord, Stored};
+use crate::record_map::{KeyValue, Location};
+use crate::store::{Store, StoreError};
 
 /// A key's latest record.
 pub(super) struct Current {
@@ -58,10 +58,6 @@ impl<S: Store> Engine<S> {
     /// Empties the cache, so that reads see what is actually in the store.
     pub fn clear_cache(&mut self) {
         self.cache = RecordCache::default();
-    }
-
-    pub(super) fn cache_bytes_max(&self) -> u64 {
-        self.memory_bytes.saturating_sub(self.memtable.bytes())
     }
 
     /// Prefetches the data that these requests will look up into the CPU cache. Changes no state.

@@ -5,8 +5,10 @@ use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::keys::KeyPage;
 
-use super::super::op::Stored;
-use super::{Engine, Store, Sums};
+use super::state::Engine;
+use crate::op::Stored;
+use crate::store::Store;
+use crate::sums::Sums;
 
 impl<S: Store> Engine<S> {
     /// Installs wrong sums, to test the simulator's checkers.

@@ -9,10 +9,10 @@ use starling_core::rng::Rng;
 use starling_core::time::{Timestamp, WallTime};
 
 use super::super::log::{LogId, Scanner, SegmentName, read_entries};
-use super::super::op::Ticket;
+use super::super::op::{MetaKey, Ticket};
 use super::super::store::contract::{put, record, slot};
 use super::super::store::{MemoryStore, Replacement, sums_of};
-use super::super::sums::SlotSum;
+use super::super::sums::{SlotSum, Sums};
 use super::*;
 
 const LOG: LogId = LogId(77);

@@ -1,6 +1,7 @@
 //! Runs random requests, flushes, checkpoints and crashes, checking the engine against a simple model of its
 //! log.
 
+use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 
 use starling_core::wire::keys::KeyRange;
