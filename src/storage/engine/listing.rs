@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use starling_core::causality::{KeyState, RecordHash};
+use starling_core::causality::KeyState;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
@@ -31,21 +31,11 @@ impl<S: Store> Engine<S> {
         after: Option<&Bytes>,
         keys_max: usize,
     ) -> Result<Page, StoreError> {
-        let (mut found, mut until): StoredPage<RecordHash> = (BTreeMap::new(), None);
-        let mut bytes = 0;
-        self.store.page(slot, after.map(|key| &key[..]), &mut |key, hash| {
-            bytes += key.len();
-            let key = Bytes::copy_from_slice(key);
-            found.insert(key.clone(), hash);
-            let goes_on = found.len() < keys_max && bytes < KEY_PAGE_BYTES_MAX;
-            if !goes_on {
-                until = Some(key);
-            }
-            goes_on
-        })?;
+        let mut stored = StoredPage::default();
+        self.store.page(slot, after.map(|key| &key[..]), &mut fill(&mut stored, keys_max))?;
         let waiting = self.memtable.page(slot, after, keys_max.saturating_add(1));
         let waiting = waiting.map(|(key, value)| (key, value.map(|value| claimed_hash(value.bytes()))));
-        let (entries, next) = lay_over((found, until), waiting, keys_max, &KeyRange::default());
+        let (entries, next) = lay_over(stored, waiting, keys_max, &KeyRange::default());
         Ok(Page { entries, next })
     }
 
@@ -94,21 +84,29 @@ impl KeyScan {
     /// Reads the store's key index. Returns the page, and the latest LSN that it depends on.
     pub fn finish(self, store: &impl Store) -> Result<(Lsn, KeyPage), StoreError> {
         let KeyScan { range, keys_max, now, unindexed, lsn } = self;
-        let (mut found, mut until): StoredPage<KeyState> = (BTreeMap::new(), None);
-        let mut bytes = 0;
-        let stopped_at = store.keys(&range, &mut |key, state| {
-            bytes += key.len();
-            let key = Bytes::copy_from_slice(key);
-            found.insert(key.clone(), state.at(now));
-            let goes_on = found.len() < keys_max && bytes < KEY_PAGE_BYTES_MAX;
-            if !goes_on {
-                until = Some(key);
-            }
-            goes_on
-        })?;
+        let mut stored = StoredPage::default();
+        let stopped_at = {
+            let mut add = fill(&mut stored, keys_max);
+            store.keys(&range, &mut |key, state| add(key, state.at(now)))?
+        };
         let waiting = unindexed.iter().map(|(key, state)| (&key[..], *state));
-        let (keys, through) = lay_over((found, until.or(stopped_at)), waiting, keys_max, &range);
+        let (keys, through) = lay_over((stored.0, stored.1.or(stopped_at)), waiting, keys_max, &range);
         Ok((lsn, KeyPage { keys, through, ..KeyPage::default() }))
+    }
+}
+
+/// A visitor that adds keys to a page, and returns false once the page is full.
+fn fill<T>((found, until): &mut StoredPage<T>, keys_max: usize) -> impl FnMut(&[u8], T) -> bool {
+    let mut bytes = 0;
+    move |key, value| {
+        bytes += key.len();
+        let key = Bytes::copy_from_slice(key);
+        found.insert(key.clone(), value);
+        let goes_on = found.len() < keys_max && bytes < KEY_PAGE_BYTES_MAX;
+        if !goes_on {
+            *until = Some(key);
+        }
+        goes_on
     }
 }
 
