@@ -12,9 +12,6 @@
 //! DIR/reset    the secret for resetting connections to the previous process (`starling_server::reset_secret`)
 //! ```
 
-pub(crate) mod files;
-pub(crate) mod os;
-pub(crate) mod private;
 pub(crate) mod space;
 pub(crate) mod stores;
 
@@ -24,20 +21,13 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use starling_storage::engine::RecoverError;
-use starling_storage::log::{LogId, Untrusted};
-use starling_storage::store::StoreError;
-use thiserror::Error;
+use starling_storage::log::LogId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::files::sync_folder;
 use self::stores::CORRUPT_PREFIX;
-
-/// The data directory format that this release writes. Earlier ones are [migrated](super::startup::migration).
-pub(super) const FORMAT: u32 = 14;
-
-/// The formats that open. The numbers that are missing were never released.
-const SUPPORTED_FORMATS: [u32; 11] = [1, 2, 3, 4, 5, 6, 8, 10, 11, 13, FORMAT];
+use crate::error::OpenError;
+use crate::files::{private, sync_folder};
+use crate::format::{FORMAT, SUPPORTED_FORMATS};
 
 /// How long startup waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -47,139 +37,6 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval between attempts to get the lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The advice in errors about a directory that cannot be trusted.
-const RECOVERY_ADVICE: &str = "Treat it as a lost disk: start the node with --recover to rebuild it from \
-     the other replicas under the same name";
-
-/// Why a data directory cannot be used. Its log was not changed, unless the message says that a write failed.
-#[derive(Debug, Error)]
-pub enum OpenError {
-    /// The path is not a directory.
-    #[error("{} is not a directory", .0.display())]
-    NotADirectory(PathBuf),
-    /// The directory contains files that do not belong to a node.
-    #[error(
-        "{} is not a data directory and contains other files ({others}); use an empty directory, or one that \
-         does not exist yet",
-        path.display()
-    )]
-    Occupied {
-        path: PathBuf,
-        /// A few of those files.
-        others: String,
-    },
-    /// Another process is using the directory.
-    #[error("the data directory {} is in use by another process", .0.display())]
-    InUse(PathBuf),
-    /// The directory has an unsupported format version.
-    #[error(
-        "the data directory {} has format {found}, which this binary cannot open (it writes format {FORMAT}). \
-         Nothing was changed. Use the version of starling that wrote it",
-        path.display()
-    )]
-    AnotherFormat { path: PathBuf, found: String },
-    /// The directory's contents are inconsistent.
-    #[error("the data directory can no longer be trusted: {0}. {RECOVERY_ADVICE}")]
-    Untrusted(#[from] Untrusted),
-    /// The `format` or `current` file is corrupt.
-    #[error("the data directory can no longer be trusted: the file {} is corrupt. {RECOVERY_ADVICE}", .0.display())]
-    CorruptFile(PathBuf),
-    /// The store failed.
-    #[error("cannot open the store in the data directory: {0}. {RECOVERY_ADVICE}")]
-    Store(#[from] StoreError),
-    /// The disk or its file system reported an error.
-    #[error(
-        "cannot {doing} {}: {source}. The data was not changed. If the disk recovers, restart the node; \
-         otherwise treat it as a lost disk, and use --recover to rebuild the node from the other replicas \
-         under the same name",
-        path.display()
-    )]
-    DiskFault {
-        /// The operation that failed.
-        doing: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
-    /// The store is corrupt, and there is not enough space to salvage it.
-    #[error(
-        "the store {} is corrupt. Salvaging it needs up to {needed} bytes of free disk space, but only \
-         {free} are available: free some space and restart the node. Alternatively, if the other replicas \
-         have the data, delete the data directory and use --recover to rebuild the node from them under the \
-         same name",
-        path.display()
-    )]
-    NoRoomToRepair {
-        path: PathBuf,
-        /// The maximum size of the salvaged copy in bytes.
-        needed: u64,
-        /// Free bytes on the file system.
-        free: u64,
-    },
-    /// There is not enough space to migrate a store of an earlier format.
-    #[error(
-        "migrating the data directory {} to format {FORMAT} needs {} MiB of free disk space, but only {} MiB \
-         are available. The data is intact: free some space and restart the node. Alternatively, if the other \
-         replicas have the data, delete the data directory and use --recover to rebuild the node from them \
-         under the same name",
-        path.display(), needed.div_ceil(1 << 20), free >> 20
-    )]
-    NoRoomToMigrate { path: PathBuf, needed: u64, free: u64 },
-    /// A migration could not read or write a file.
-    #[error(
-        "cannot migrate the data directory: {0}. The data is intact; restart the node to resume the migration"
-    )]
-    MigrationFailed(String),
-    /// The node was asked to stop during a migration or a salvage.
-    #[error("interrupted while building a new store; the next start will finish it")]
-    Interrupted,
-    /// See `sled::durability`.
-    #[error(
-        "cannot open a data directory from a shared library: Starling's replacement for sync_file_range has no \
-         effect there, so a power cut could destroy stored data. Link the node into an executable"
-    )]
-    NotDurable,
-    /// There is no free space left.
-    #[error(
-        "there is no space left on the disk of {}, or it is out of inodes (see `df` and `df -i`). The data \
-         is intact; free some space and restart the node",
-        .0.display()
-    )]
-    NoSpace(PathBuf),
-    /// Any other OS error.
-    #[error("cannot {doing} {}: {source}", path.display())]
-    Io {
-        /// The operation that failed.
-        doing: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
-}
-
-impl OpenError {
-    pub(super) fn io(doing: &'static str, path: &Path, source: io::Error) -> OpenError {
-        let path = path.to_owned();
-        match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => OpenError::NoSpace(path),
-            _ if is_medium_error(&source) => OpenError::DiskFault { doing, path, source },
-            _ => OpenError::Io { doing, path, source },
-        }
-    }
-}
-
-/// Whether the error indicates a failing disk or a corrupt file system.
-fn is_medium_error(error: &io::Error) -> bool {
-    super::directory::os::MEDIUM_ERRORS.iter().any(|errno| error.raw_os_error() == Some(*errno as i32))
-}
-
-impl From<RecoverError> for OpenError {
-    fn from(error: RecoverError) -> OpenError {
-        match error {
-            RecoverError::Untrusted(error) => error.into(),
-            RecoverError::Store(error) => error.into(),
-        }
-    }
-}
 
 /// The kind of a disk failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,9 +32,14 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod directory;
+mod error;
+mod files;
+mod format;
 mod loader;
 mod log;
 mod options;
+mod os;
+mod panics;
 mod records;
 mod sample;
 mod sled;
@@ -60,12 +65,12 @@ use starling_storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Tick
 use starling_storage::store::StoreError;
 use starling_storage::sums::Sums;
 use starling_storage::suspect_slots::SuspectSlots;
-use thiserror::Error;
 
-use self::directory::files::disk_usage;
 use self::directory::space::FreeSpace;
 use self::directory::{Directory, Failure};
-pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file, lock_directory};
+pub use self::directory::{LOST_FOLDER_PREFIX, is_node_file, lock_directory};
+pub use self::error::{OpenError, Poisoned};
+use self::files::disk_usage;
 use self::loader::Loader;
 pub use self::options::DiskOptions;
 use self::records::SledStore;
@@ -88,12 +93,6 @@ const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
 /// Compaction is considered after each checkpoint, and at least this often: a full node logs nothing, and so
 /// makes no checkpoints.
 const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The disk has failed and the node must stop. Entries that were not reported durable may or may not be on
-/// disk.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("this node's disk has failed: {0}")]
-pub struct Poisoned(pub String);
 
 /// The disk of one node.
 ///

@@ -28,9 +28,8 @@ use starling_storage::log::{Group, LogId, Scanner, SegmentName};
 use starling_storage::replay::Replay;
 
 use self::segment_file::{FILL_BYTES, SegmentFile};
-use super::OpenError;
-use super::directory::files::{rewrite_file, sync_folder};
-use super::directory::private;
+use crate::error::OpenError;
+use crate::files::{private, rewrite_file, sync_folder};
 
 /// How far ahead of the log's end the idle writer keeps the segment zero-filled.
 const FILL_AHEAD_BYTES: u64 = 4 << 20;

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_core::causality::{IndexState, RecordHash};
@@ -40,10 +40,11 @@ use self::key_index::KeyIndex;
 use self::loading::{Loaded, LoadedRecords, LoadedSlot, RecentReads};
 use self::usage::Usage;
 use self::value_log::ValueLog;
-use super::directory::private;
-use super::sled::Database;
-use super::worker::note_progress;
-use super::{DiskOptions, OpenError};
+use crate::error::OpenError;
+use crate::files::private;
+use crate::options::DiskOptions;
+use crate::sled::Database;
+use crate::worker::note_progress;
 
 /// The name of the file that identifies this layout.
 pub(crate) const LAYOUT_MARKER: &str = "slot-logs";
@@ -287,11 +288,6 @@ pub(crate) fn open_value_log(folder: &Path, options: &DiskOptions) -> io::Result
     private::create_dir(folder)?;
     File::create(folder.join(LAYOUT_MARKER))?;
     ValueLog::open(folder, options.value_segment_bytes())
-}
-
-/// Ignores lock poisoning: after a panic the store counts as failed and is not used again.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A key in sled that belongs to a slot.

@@ -33,10 +33,10 @@ use starling_storage::store::StoreError;
 
 use self::compression::{compress, decompress};
 use self::durability::DatabaseSync;
-use super::OpenError;
-use super::directory::files::{disk_usage, files_in, if_exists, sync_folder};
-use super::directory::private;
-use super::worker::note_progress;
+use crate::error::{CorruptBlock, OpenError};
+use crate::files::{disk_usage, files_in, if_exists, private, sync_folder};
+use crate::panics::panic_message;
+use crate::worker::note_progress;
 
 /// The usual limit of a block's size before compression. A page holds up to 16 blocks, and a flipped bit in it costs all
 /// of their slots, whereas one in the value log costs a single record.
@@ -62,10 +62,6 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Decides whether a key and a decompressed value are a valid block.
 pub(crate) type IsBlock = fn(&[u8], Bytes) -> bool;
-
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a block of headers is corrupt or missing")]
-pub(crate) struct CorruptBlock;
 
 impl From<CorruptBlock> for sled::Error {
     fn from(error: CorruptBlock) -> sled::Error {
@@ -314,13 +310,6 @@ pub(super) fn parse_position(value: &[u8]) -> Option<Lsn> {
 
 fn failed(error: impl std::fmt::Display) -> StoreError {
     StoreError(error.to_string())
-}
-
-/// Extracts the message from a panic payload.
-pub(super) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 #[cfg(test)]

@@ -19,9 +19,10 @@ use starling_storage::op::MetaKey;
 use starling_storage::suspect_slots::SuspectSlots;
 
 use self::opening::Opening;
+use super::directory::Directory;
 use super::directory::space::FreeSpace;
 use super::directory::stores::Stores;
-use super::directory::{Directory, OpenError};
+use super::error::OpenError;
 use super::loader::Loader;
 use super::log::FoundLog;
 use super::records::usage::{StoreSize, Usage};

@@ -1,7 +1,9 @@
 //! Times the log's syncs. It runs on the log's thread, so a busy node does not look like a slow disk.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+use crate::panics::lock;
 
 /// The log's syncs since the process started. Each includes the write before it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +28,7 @@ impl SyncTimer {
         let started = Instant::now();
         self.watch(|| {
             let result = sync();
-            let (latest, times) = (started.elapsed(), &mut self.lock().finished);
+            let (latest, times) = (started.elapsed(), &mut lock(&self.0).finished);
             *times = SyncTimes { count: times.count + 1, total: times.total + latest, latest };
             result
         })
@@ -34,19 +36,15 @@ impl SyncTimer {
 
     /// Runs other I/O that a sync would have to wait for.
     pub(crate) fn watch<T>(&self, io: impl FnOnce() -> T) -> T {
-        self.lock().busy_since = Some(Instant::now());
+        lock(&self.0).busy_since = Some(Instant::now());
         let result = io();
-        self.lock().busy_since = None;
+        lock(&self.0).busy_since = None;
         result
     }
 
     pub(crate) fn times(&self) -> SyncTimes {
-        let State { finished, busy_since } = *self.lock();
+        let State { finished, busy_since } = *lock(&self.0);
         let busy = busy_since.map(|since| since.elapsed()).unwrap_or_default();
         SyncTimes { latest: finished.latest.max(busy), ..finished }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -653,7 +653,7 @@ fn missing_outdated_or_corrupt_key_index_is_rebuilt() {
     add_keys(20..1_000);
 
     // The start reads only the first block of a table.
-    let tables = directory::files::files_in(&index.join("tables")).unwrap();
+    let tables = files::files_in(&index.join("tables")).unwrap();
     tables.iter().for_each(|table| flip_bit_in(table, b"key 8"));
     let mut disk = open_verified(folder.path());
     let error = try_to_list(&mut disk).unwrap_err();

@@ -17,9 +17,8 @@ use starling_storage::log::Group;
 
 use super::loader::Outcome;
 use super::log::SegmentedLog;
-use super::records::lock;
+use super::panics::{lock, panic_message};
 use super::records::usage::StoreSize;
-use super::sled::panic_message;
 use super::store_thread::JobResult;
 use super::sync_timer::SyncTimer;
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use starling_core::causality::Refusal;
 
-use crate::DiskOptions;
-use crate::directory::os;
+use crate::options::DiskOptions;
+use crate::os;
 
 /// Minimum interval between two queries of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -19,8 +19,9 @@ use std::path::{Path, PathBuf};
 use starling_storage::log::LogId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::files::{if_exists, sync_folder};
-use crate::OpenError;
+use crate::error::OpenError;
+use crate::files::{if_exists, sync_folder};
+use crate::format::LARGE_FOLDER;
 
 /// How many directory names to try for a new store when existing directories cannot be deleted.
 const NUMBERS_TRIED_MAX: usize = 8;
@@ -31,9 +32,6 @@ pub(crate) const CORRUPT_PREFIX: &str = "corrupt-";
 /// An empty file that marks its store as corrupt and so protects it from deletion. The store gets the
 /// [`CORRUPT_PREFIX`] only later, because it cannot be renamed while it is current.
 const CORRUPT_MARKER: &str = "corrupt";
-
-/// Formats 6 to 8 kept large records in this directory, next to the stores.
-pub(crate) const LARGE_FOLDER: &str = "large";
 
 /// The stores of one data directory.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
-use crate::directory::os;
+use crate::os;
 
 /// The alignment of the offset, length and memory address of every write.
 const BLOCK_BYTES: usize = 4 << 10;

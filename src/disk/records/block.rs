@@ -10,7 +10,8 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::header::Header;
-use crate::sled::{BLOCK_BYTES, CorruptBlock};
+use crate::error::CorruptBlock;
+use crate::sled::BLOCK_BYTES;
 
 /// Larger blocks save memory, but every cache miss reads one of sled's pages, which holds up to 16 blocks.
 pub(super) const ENTRIES_MAX: usize = 16;

@@ -19,7 +19,9 @@ use starling_storage::sums::SlotSum;
 use super::block::{self, Entry};
 use super::header::Header;
 use super::slot_log::{Blocks, SlotLog};
-use super::{lock, slot_and_key, store_key};
+use super::{slot_and_key, store_key};
+use crate::error::CorruptBlock;
+use crate::panics::lock;
 use crate::sled::Database;
 
 /// How many slots keep their sorted entries in memory after a scan. Repair lists a slot in pages, and then reads its keys.
@@ -192,7 +194,7 @@ impl Headers {
             match parse_block_key(key) {
                 Some((of, number)) if of == slot => blocks.push((number, block::decode(block)?)),
                 Some((of, _)) => next_slot = of.get(),
-                None => return Err(crate::sled::CorruptBlock),
+                None => return Err(CorruptBlock),
             }
             Ok(next_slot == SLOTS)
         })?;

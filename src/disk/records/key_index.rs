@@ -24,10 +24,10 @@ use starling_storage::store::StoreError;
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::tree::Tree;
-use super::lock;
-use crate::OpenError;
-use crate::directory::files::if_exists;
-use crate::directory::os;
+use crate::error::OpenError;
+use crate::files::if_exists;
+use crate::os;
+use crate::panics::lock;
 
 /// The index is next to the stores, and outlives a compaction of sled's file. A recovery moves everything with the prefix
 /// `store-` aside, even in earlier releases.

@@ -16,7 +16,7 @@ use starling_storage::store::StoreError;
 use super::SledStore;
 use super::block::Entry;
 use super::headers::{SlotVersion, Sorted};
-use crate::directory::os;
+use crate::os;
 
 /// The size of one generation of [kept](LoadedRecords::keep) records.
 const KEPT_BYTES_MAX: usize = 4 << 20;

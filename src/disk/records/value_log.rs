@@ -20,9 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use nix::sys::resource::{Resource, getrlimit};
 use starling_core::wire::frame::LARGE_BYTES;
 
-use super::lock;
-use crate::directory::files::{files_in, if_exists, sync_folder};
-use crate::directory::{os, private};
+use crate::files::{files_in, if_exists, private, sync_folder};
+use crate::os;
+use crate::panics::lock;
 
 /// The name of the value log's directory within a store.
 pub(crate) const FOLDER: &str = "values";

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::CorruptBlock;
+use crate::error::CorruptBlock;
 
 const TAG: u8 = 0xfc;
 

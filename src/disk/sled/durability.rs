@@ -24,14 +24,14 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use nix::errno::Errno;
 use nix::libc::{dev_t, ino_t};
 use nix::sys::stat::fstat;
 
-use crate::directory::files::{files_in, if_exists, sync_folder};
-use crate::directory::private;
+use crate::files::{files_in, if_exists, private, sync_folder};
+use crate::panics::lock;
 
 /// Flags that the kernel rejects, and for which our `sync_file_range` succeeds without doing anything.
 #[cfg(target_os = "linux")]
@@ -69,7 +69,7 @@ impl DatabaseSync {
             failure: OnceLock::new(),
         });
         database.sync()?;
-        let mut open = OPEN_DATABASES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = lock(&OPEN_DATABASES);
         open.retain(|database| database.strong_count() > 0);
         open.push(Arc::downgrade(&database));
         Ok(database)
@@ -78,7 +78,7 @@ impl DatabaseSync {
     /// Makes everything that sled has written durable. A failure is permanent: Linux marks the affected pages
     /// as clean, so a retry would succeed without writing them.
     pub(super) fn sync(&self) -> Result<(), Errno> {
-        let mut synced_blobs = self.synced_blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut synced_blobs = lock(&self.synced_blobs);
         self.check()?;
         let synced = self.sync_new_blobs(&mut synced_blobs).and_then(|()| self.file.sync_data());
         synced.map_err(|error| *self.failure.get_or_init(|| error.try_into().unwrap_or(Errno::EIO)))
@@ -131,7 +131,7 @@ extern "C" fn sync_file_range(file: BorrowedFd<'_>, _offset: i64, _length: i64, 
         return 0;
     }
     let synced = file_id(file).and_then(|id| {
-        let open = OPEN_DATABASES.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = lock(&OPEN_DATABASES);
         let database = open.iter().rev().filter_map(Weak::upgrade).find(|database| database.file_id == id);
         drop(open);
         database.map_or_else(|| nix::unistd::fdatasync(file), |database| database.sync())

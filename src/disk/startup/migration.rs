@@ -22,16 +22,14 @@ use starling_storage::store::{Replacement, Store, StoreError};
 pub(crate) use self::old_store::OldLayout;
 use self::old_store::{Entry, OldStore};
 use super::opening::{OpenedStore, Opening, rewrite_database};
-use crate::OpenError;
-use crate::directory::FORMAT;
-use crate::directory::os;
 use crate::directory::stores::StoreNumber;
+use crate::error::OpenError;
+use crate::format::FORMAT;
+use crate::os;
 use crate::records::header::Header;
 use crate::records::usage::Usage;
-use crate::records::value_log;
-use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, slot_and_key, store_key};
-use crate::sled;
-use crate::sled::Database;
+use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, slot_and_key, store_key, value_log};
+use crate::sled::{self, Database};
 
 /// Entries are copied in batches of about this size.
 const BATCH_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 4 << 20 };

@@ -11,10 +11,11 @@ use starling_storage::log::Untrusted;
 use starling_storage::op::CorruptionKind;
 use starling_storage::store::{Replacement, Store, StoreError};
 
-use crate::DiskOptions;
-use crate::directory::files::{files_in, if_exists, rewrite_file};
 use crate::directory::stores::{StoreNumber, Stores};
-use crate::directory::{Directory, Failure, OpenError};
+use crate::directory::{Directory, Failure};
+use crate::error::OpenError;
+use crate::files::{files_in, if_exists, rewrite_file};
+use crate::options::DiskOptions;
 use crate::records::key_index::{self, KeyIndex};
 use crate::records::value_log;
 use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};

@@ -7,14 +7,11 @@ use starling_storage::log::Untrusted;
 use starling_storage::store::StoreError;
 
 use super::opening::{OpenedStore, Opening};
-use crate::OpenError;
-use crate::directory::os;
 use crate::directory::stores::StoreNumber;
-use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
-use crate::records::{headers, value_log};
-use crate::sled;
-use crate::sled::database_bytes;
-use crate::sled::{Database, IsBlock, parse_position};
+use crate::error::OpenError;
+use crate::os;
+use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, headers, value_log};
+use crate::sled::{self, Database, IsBlock, database_bytes, parse_position};
 
 impl Opening<'_> {
     /// Builds a new store from a corrupt store's readable headers and its value log.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use starling_core::id::Lsn;
 
-use crate::DiskOptions;
+use crate::options::DiskOptions;
 
 /// A checkpoint is due once this long has passed without record reads, record writes or checkpoints. An idle
 /// node can make a checkpoint without delaying any requests. On a busy node, checkpoints this frequent would

@@ -1,7 +1,7 @@
 //! Tests compaction under normal use and when the process is killed.
 
 use super::*;
-use crate::directory::files::files_in;
+use crate::files::files_in;
 
 /// The size of the value log's files.
 fn value_log_bytes(path: &Path) -> u64 {

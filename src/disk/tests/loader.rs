@@ -82,7 +82,7 @@ fn small_record_needs_a_load_only_if_it_is_not_in_the_page_cache() {
     let mut disk = cold_disk(folder.path(), &[value(1), value(2)]);
     let values = folder.path().join(&store_folders(folder.path())[0]).join("values");
     let segment = fs::File::open(values.join("0000000001")).unwrap();
-    if crate::directory::os::read_if_cached(&segment, &mut [0], 0) {
+    if crate::os::read_if_cached(&segment, &mut [0], 0) {
         assert!(!disk.needs_load(&key(0), Wanted::Record));
         assert_eq!(read(&mut disk, key(0)), Stored::Present(record(1, &value(1))));
         assert!(!disk.engine.store().has_read.get());

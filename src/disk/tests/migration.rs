@@ -11,7 +11,7 @@ use std::cell::Cell;
 
 use super::suspect_slots::drop_corrupt;
 use super::*;
-use crate::directory::files::files_in;
+use crate::files::files_in;
 
 fn sample(format: u32) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();

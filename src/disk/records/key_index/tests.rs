@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 use starling_core::rng::Rng;
 
 use super::*;
-use crate::directory::files::{disk_usage, files_in};
+use crate::files::{disk_usage, files_in};
 
 type Contents = BTreeMap<Vec<u8>, IndexState>;
 

@@ -24,11 +24,9 @@ use lsm_tree::{
 use starling_core::wire::keys::KeyRange;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::directory::files::{files_in, if_exists, sync_folder};
-use crate::directory::os;
-use crate::directory::private;
-use crate::records::lock;
-use crate::sled::panic_message;
+use crate::files::{files_in, if_exists, private, sync_folder};
+use crate::os;
+use crate::panics::{lock, panic_message};
 use crate::worker::note_progress;
 
 const MEMTABLE_BYTES_MAX: u64 = 16 << 20;

@@ -9,7 +9,7 @@
 //! No value starts with 0xfe: record headers start with their version, and key index values are small
 //! numbers. A block is protected by the checksum of sled's page.
 
-use crate::sled::CorruptBlock;
+use crate::error::CorruptBlock;
 
 const TAG: u8 = 0xfe;
 

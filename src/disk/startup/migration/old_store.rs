@@ -18,9 +18,9 @@ use starling_core::stored_value::StoredValue;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::old_block;
-use crate::OpenError;
-use crate::directory::files::{if_exists, read_range};
-use crate::directory::stores::LARGE_FOLDER;
+use crate::error::OpenError;
+use crate::files::{if_exists, read_range};
+use crate::format::LARGE_FOLDER;
 use crate::records::{LAYOUT_MARKER, SLED_SEGMENT_BYTES, slot_and_key, value_log};
 use crate::sled::Database;
 use crate::startup::opening::exists;

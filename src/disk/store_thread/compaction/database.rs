@@ -17,8 +17,8 @@ use starling_core::ring::slot::Slot;
 use starling_storage::store::{Store, StoreError};
 
 use super::{Progress, STEP_BYTES};
-use crate::DiskOptions;
 use crate::directory::stores::{StoreNumber, Stores};
+use crate::options::DiskOptions;
 use crate::records::headers::Headers;
 use crate::records::value_log::{self, ValueLog};
 use crate::records::{APPLIED_LSN_KEY, INDEX_GENERATION_KEY, SLED_SEGMENT_BYTES, SledStore, open_value_log};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use starling_core::id::Lsn;
 
 use super::{Progress, Target};
-use crate::DiskOptions;
+use crate::options::DiskOptions;
 use crate::records::usage::StoreSize;
 
 /// Even on a full disk, it is not worth moving all values to free less than this share of the value log.

@@ -1,9 +1,13 @@
 //! File system helpers.
 
+pub(crate) mod private;
+
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+
+use crate::format::LARGE_FOLDER;
 
 /// The disk usage of a directory and its subdirectories, in bytes. Skips the large-record directories of
 /// earlier formats, which may hold millions of files.
@@ -12,7 +16,7 @@ pub(crate) fn disk_usage(folder: &Path) -> io::Result<u64> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         bytes += match entry.metadata() {
-            Ok(_) if entry.file_name().to_string_lossy().ends_with(super::stores::LARGE_FOLDER) => 0,
+            Ok(_) if entry.file_name().to_string_lossy().ends_with(LARGE_FOLDER) => 0,
             Ok(file) if file.is_dir() => disk_usage(&entry.path())?,
             Ok(file) => file.blocks() * 512,
             // Other threads may delete files at any time.

@@ -24,7 +24,7 @@ pub(crate) fn file() -> OpenOptions {
 }
 
 /// Removes the permissions of the group and of others, if this process's user owns the path.
-pub(super) fn tighten(path: &Path) -> io::Result<()> {
+pub(crate) fn tighten(path: &Path) -> io::Result<()> {
     let metadata = fs::metadata(path)?;
     let (mode, is_ours) = (metadata.mode(), metadata.uid() == rustix::process::geteuid().as_raw());
     if is_ours && mode & 0o077 != 0 && mode & STICKY == 0 {
