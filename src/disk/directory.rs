@@ -77,8 +77,7 @@ impl Directory {
     /// Durably upgrades the directory to the current format, after which earlier releases refuse to open it.
     pub(super) fn raise_format(&mut self) -> Result<(), OpenError> {
         if self.format < FORMAT {
-            write_format(&self.path, FORMAT, self.log)
-                .map_err(|source| OpenError::io("write to", &self.path, source))?;
+            write_format(&self.path, FORMAT, self.log).map_err(OpenError::io("write to", &self.path))?;
             self.format = FORMAT;
         }
         Ok(())
@@ -126,7 +125,7 @@ pub fn lock_directory(path: &Path) -> Result<File, OpenError> {
     if path.exists() && !path.is_dir() {
         return Err(OpenError::NotADirectory(path.to_owned()));
     }
-    private::create_dir(path).map_err(|source| OpenError::io("create", path, source))?;
+    private::create_dir(path).map_err(OpenError::io("create", path))?;
     if !path.join("format").exists() {
         check_no_foreign_files(path)?;
     }
@@ -135,7 +134,7 @@ pub fn lock_directory(path: &Path) -> Result<File, OpenError> {
     }
     let lock_path = path.join("lock");
     let lock = private::file().create(true).open(&lock_path);
-    let lock = lock.map_err(|source| OpenError::io("open", &lock_path, source))?;
+    let lock = lock.map_err(OpenError::io("open", &lock_path))?;
     let started = Instant::now();
     loop {
         match lock.try_lock() {
@@ -146,7 +145,7 @@ pub fn lock_directory(path: &Path) -> Result<File, OpenError> {
                 thread::sleep(LOCK_RETRY_INTERVAL)
             }
             Err(TryLockError::WouldBlock) => return Err(OpenError::InUse(path.to_owned())),
-            Err(TryLockError::Error(source)) => return Err(OpenError::io("lock", &lock_path, source)),
+            Err(TryLockError::Error(source)) => return Err(OpenError::io("lock", &lock_path)(source)),
         }
     }
 }
@@ -193,9 +192,9 @@ fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
             let new = getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
             let written =
                 new.and_then(|id| write_format(folder, FORMAT, LogId(id)).map(|()| (FORMAT, LogId(id))));
-            written.map_err(|source| OpenError::io("write", &path, source))
+            written.map_err(OpenError::io("write", &path))
         }
-        Err(source) => Err(OpenError::io("read", &path, source)),
+        Err(source) => Err(OpenError::io("read", &path)(source)),
     }
 }
 
@@ -225,7 +224,7 @@ fn is_allowed_in_new_directory(name: &str) -> bool {
 /// Refuses to create a node's data in a directory that is used for something else, such as a home directory
 /// or another program's data.
 fn check_no_foreign_files(folder: &Path) -> Result<(), OpenError> {
-    let failed = |source| OpenError::io("list", folder, source);
+    let failed = OpenError::io("list", folder);
     let mut others = Vec::new();
     for entry in fs::read_dir(folder).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();

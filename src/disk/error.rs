@@ -120,14 +120,19 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    pub(crate) fn io(doing: &'static str, path: &Path, source: io::Error) -> OpenError {
-        let path = path.to_owned();
-        match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => OpenError::NoSpace(path),
-            _ if is_medium_error(&source) => OpenError::DiskFault { doing, path, source },
-            _ => OpenError::Io { doing, path, source },
+    /// A function for `map_err` that classifies an OS error.
+    pub(crate) fn io(doing: &'static str, path: &Path) -> impl Fn(io::Error) -> OpenError + Copy {
+        move |source| match path.to_owned() {
+            path if is_out_of_space(&source) => OpenError::NoSpace(path),
+            path if is_medium_error(&source) => OpenError::DiskFault { doing, path, source },
+            path => OpenError::Io { doing, path, source },
         }
     }
+}
+
+/// Whether the disk is full, or the user's quota is exhausted.
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Whether the error indicates a failing disk or a corrupt file system.

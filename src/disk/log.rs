@@ -28,8 +28,8 @@ use starling_storage::log::{Group, LogId, Scanner, SegmentName};
 use starling_storage::replay::Replay;
 
 use self::segment_file::{FILL_BYTES, SegmentFile};
-use crate::error::OpenError;
-use crate::files::{private, rewrite_file, sync_folder};
+use crate::error::{OpenError, is_out_of_space};
+use crate::files::{if_exists, private, rewrite_file, sync_folder};
 
 /// How far ahead of the log's end the idle writer keeps the segment zero-filled.
 const FILL_AHEAD_BYTES: u64 = 4 << 20;
@@ -102,15 +102,10 @@ impl FoundLog {
         log: LogId,
         history_bytes: u64,
     ) -> Result<(FoundLog, Replay), OpenError> {
-        let failed = |doing| move |source| OpenError::io(doing, folder, source);
+        let failed = OpenError::io("list", folder);
         let (mut segments, mut spares) = (Vec::new(), Vec::new());
-        let files = match fs::read_dir(folder) {
-            Ok(files) => files.collect(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(failed("list")(error)),
-        };
-        for file in files {
-            let path = file.map_err(failed("list"))?.path();
+        for file in if_exists(fs::read_dir(folder)).map_err(failed)?.into_iter().flatten() {
+            let path = file.map_err(failed)?.path();
             let generation =
                 path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
             match (generation, path.extension().and_then(|extension| extension.to_str())) {
@@ -123,9 +118,7 @@ impl FoundLog {
         let (mut scanner, mut closed, mut bytes) = (Scanner::new(log), Vec::new(), Vec::new());
         let read = |path: &Path, bytes: &mut Vec<u8>| {
             bytes.clear();
-            File::open(path)
-                .and_then(|mut file| file.read_to_end(bytes))
-                .map_err(|source| OpenError::io("read", path, source))
+            File::open(path).and_then(|mut file| file.read_to_end(bytes)).map_err(OpenError::io("read", path))
         };
         for (generation, path) in &segments {
             read(path, &mut bytes)?;
@@ -324,11 +317,6 @@ impl Segment {
             prepares_successor: true,
         })
     }
-}
-
-/// Whether the disk is full, or the user's quota is exhausted.
-fn is_out_of_space(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]

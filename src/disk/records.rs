@@ -81,8 +81,7 @@ pub(crate) struct SledStore {
 impl SledStore {
     /// Opens or creates the store in `folder`.
     pub(crate) fn open(folder: &Path, options: &DiskOptions) -> Result<SledStore, OpenError> {
-        let values = open_value_log(folder, options)
-            .map_err(|source| OpenError::io("open the store in", folder, source))?;
+        let values = open_value_log(folder, options).map_err(OpenError::io("open the store in", folder))?;
         let database = Database::open(folder, SLED_SEGMENT_BYTES, options.page_cache_bytes())?;
         let generation = database.metadata(INDEX_GENERATION_KEY)?;
         let generation = generation.and_then(|bytes| Some(u64::from_be_bytes(*bytes.first_chunk()?)));

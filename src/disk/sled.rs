@@ -84,7 +84,7 @@ pub(super) struct Database {
 impl Database {
     /// Opens or creates the database in `folder`. `segment_bytes` cannot change for an existing database.
     pub(super) fn open(folder: &Path, segment_bytes: u64, cache_bytes: u64) -> Result<Database, OpenError> {
-        let refused = |source| OpenError::io("open the store in", folder, source);
+        let refused = OpenError::io("open the store in", folder);
         private::create_dir(folder).map_err(refused)?;
         for name in files_in(folder).map_err(refused)? {
             if name.extension().is_some_and(|extension| extension == "generating") {
@@ -298,7 +298,7 @@ fn hasten_eviction(db: &Db, key: &[u8], block: &[u8]) -> sled::Result<()> {
 
 /// The size of sled's main file and its blobs.
 pub(crate) fn database_bytes(folder: &Path) -> Result<u64, OpenError> {
-    let failed = |source| OpenError::io("get the size of", folder, source);
+    let failed = OpenError::io("get the size of", folder);
     let blobs = if_exists(disk_usage(&folder.join("blobs"))).map_err(failed)?.unwrap_or_default();
     Ok(folder.join("db").metadata().map_err(failed)?.len() + blobs)
 }

@@ -101,12 +101,10 @@ impl Disk {
         engine.set_memory(options.record_memory_bytes(engine.sums().records()));
         directory.clear_failure();
         stores.remove_others(opened.number);
-        let log = found
-            .resume(options.segment_bytes)
-            .map_err(|source| OpenError::io("write to the log of", path, source))?;
+        let log = found.resume(options.segment_bytes).map_err(OpenError::io("write to the log of", path))?;
         let (sender, events) = channel();
         let reporter = Reporter { events: sender, wake: Arc::new(wake) };
-        let no_thread = |source| OpenError::io("start a thread for", path, source);
+        let no_thread = OpenError::io("start a thread for", path);
         let sync_timer = SyncTimer::default();
         let writer = worker::writer(log, sync_timer.clone(), reporter.clone()).map_err(no_thread)?;
         let now = Instant::now();

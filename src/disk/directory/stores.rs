@@ -74,11 +74,8 @@ impl Stores {
     /// The store in use.
     pub(crate) fn current(&self) -> Result<StoreNumber, OpenError> {
         let path = self.current_file();
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoreNumber(1)),
-            Err(source) => return Err(OpenError::io("read", &path, source)),
-        };
+        let bytes = if_exists(fs::read(&path)).map_err(OpenError::io("read", &path))?;
+        let Some(bytes) = bytes else { return Ok(StoreNumber(1)) };
         let file_contents = String::from_utf8(bytes).ok();
         let folder_name = file_contents.as_deref().and_then(|file_contents| file_contents.split(' ').next());
         let number = folder_name.and_then(StoreNumber::from_folder_name);

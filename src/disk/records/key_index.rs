@@ -71,14 +71,12 @@ impl KeyIndex {
             }
         }
         KeyIndex::delete(folder)?;
-        let tree = Tree::open(folder).map_err(|source| OpenError::io("create", folder, source))?;
+        let tree = Tree::open(folder).map_err(OpenError::io("create", folder))?;
         Ok(new(tree, expected.unwrap_or_default(), false))
     }
 
     pub(crate) fn delete(folder: &Path) -> Result<(), OpenError> {
-        if_exists(fs::remove_dir_all(folder))
-            .map(drop)
-            .map_err(|source| OpenError::io("delete", folder, source))
+        if_exists(fs::remove_dir_all(folder)).map(drop).map_err(OpenError::io("delete", folder))
     }
 
     pub(crate) fn is_complete(&self) -> bool {

@@ -29,13 +29,8 @@ use std::path::{Path, PathBuf};
 use self::format::{SEGMENT_HEADER, SegmentHeader};
 pub(crate) use self::inspection::{Inspection, inspect};
 pub(crate) use self::salvage::salvage;
-
-/// A file that cannot be read. Nothing was changed.
-#[derive(Debug)]
-pub(crate) struct Unreadable {
-    pub(crate) path: PathBuf,
-    pub(crate) source: io::Error,
-}
+use crate::error::OpenError;
+use crate::files::if_exists;
 
 /// The log of a database.
 struct LogFile {
@@ -56,14 +51,10 @@ struct LogFile {
 
 impl LogFile {
     /// The log in `folder`, or `None` if there is none.
-    fn open(folder: &Path, segment_bytes: u64) -> Result<Option<LogFile>, Unreadable> {
+    fn open(folder: &Path, segment_bytes: u64) -> Result<Option<LogFile>, OpenError> {
         let path = folder.join("db");
-        let unreadable = |source| Unreadable { path: path.clone(), source };
-        let file = match File::open(&path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(unreadable(error)),
-        };
+        let unreadable = OpenError::io("read", &path);
+        let Some(file) = if_exists(File::open(&path)).map_err(unreadable)? else { return Ok(None) };
         let length = file.metadata().map_err(unreadable)?.len();
         let (mut segments, mut others, mut stable, mut has_corrupt_header) =
             (Vec::new(), Vec::new(), 0, false);
@@ -91,7 +82,7 @@ impl LogFile {
 
     /// Recovers the segments at `offsets`, which have no valid header, by taking each segment's number from
     /// its messages. Skips segments without messages.
-    fn add_headerless(&mut self, offsets: &[u64]) -> Result<(), Unreadable> {
+    fn add_headerless(&mut self, offsets: &[u64]) -> Result<(), OpenError> {
         let mut segment = Vec::new();
         for &offset in offsets {
             self.read_segment(offset, &mut segment)?;
@@ -110,34 +101,26 @@ impl LogFile {
     }
 
     /// Reads a segment into `buffer`, stopping early at the end of the file.
-    fn read_segment(&self, offset: u64, buffer: &mut Vec<u8>) -> Result<(), Unreadable> {
+    fn read_segment(&self, offset: u64, buffer: &mut Vec<u8>) -> Result<(), OpenError> {
         buffer.resize(self.segment_bytes as usize, 0);
-        let read = read_at(&self.file, buffer, offset).map_err(|source| self.unreadable(source))?;
+        let read = read_at(&self.file, buffer, offset).map_err(OpenError::io("read", &self.path))?;
         buffer.truncate(read);
         Ok(())
     }
 
     /// Reads the body of a message. `inline` is the part in the segment.
-    fn body(&self, inline: &[u8], has_blob: bool) -> Result<Body, Unreadable> {
+    fn body(&self, inline: &[u8], has_blob: bool) -> Result<Body, OpenError> {
         if !has_blob {
             return Ok(Body::Whole(inline.to_vec()));
         }
         let Some(number) = format::u64_at(inline, 0) else { return Ok(Body::Corrupt) };
         let path = self.folder.join("blobs").join(number.to_string());
-        match fs::read(&path) {
-            // Checksum (4 bytes), kind (1), contents.
-            Ok(mut bytes) => {
-                let sum = bytes.first_chunk().map(|sum| u32::from_le_bytes(*sum));
-                let is_valid = bytes.len() > 4 && sum == Some(crc32fast::hash(&bytes[4..]));
-                Ok(if is_valid { Body::Whole(bytes.split_off(5)) } else { Body::Corrupt })
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Body::Missing),
-            Err(source) => Err(Unreadable { path, source }),
-        }
-    }
-
-    fn unreadable(&self, source: io::Error) -> Unreadable {
-        Unreadable { path: self.path.clone(), source }
+        let blob = if_exists(fs::read(&path)).map_err(OpenError::io("read", &path))?;
+        let Some(mut bytes) = blob else { return Ok(Body::Missing) };
+        // Checksum (4 bytes), kind (1), contents.
+        let sum = bytes.first_chunk().map(|sum| u32::from_le_bytes(*sum));
+        let is_valid = bytes.len() > 4 && sum == Some(crc32fast::hash(&bytes[4..]));
+        Ok(if is_valid { Body::Whole(bytes.split_off(5)) } else { Body::Corrupt })
     }
 }
 

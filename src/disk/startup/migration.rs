@@ -123,8 +123,7 @@ impl Opening<'_> {
     fn create_copy(&self, old: &OldStore<'_>, number: StoreNumber) -> Result<SledStore, OpenError> {
         let folder = self.stores.folder(number);
         if old.layout == OldLayout::Headers {
-            value_log::link_or_copy(old.folder, &folder)
-                .map_err(|source| OpenError::io("write to", &folder, source))?;
+            value_log::link_or_copy(old.folder, &folder).map_err(OpenError::io("write to", &folder))?;
         }
         SledStore::open(&folder, self.options)
     }
@@ -175,8 +174,7 @@ impl Opening<'_> {
             self.report_progress("measuring the store", slots_done.into(), SLOTS.into())?;
         }
         let (path, needed) = (self.directory.path.clone(), total + self.options.free_space_reserve());
-        let free =
-            os::available(&path).map_err(|source| OpenError::io("get the size of", &path, source))?.bytes;
+        let free = os::available(&path).map_err(OpenError::io("get the size of", &path))?.bytes;
         if free < needed { Err(OpenError::NoRoomToMigrate { path, needed, free }) } else { Ok(total) }
     }
 }

@@ -19,7 +19,7 @@ use crate::options::DiskOptions;
 use crate::records::key_index::{self, KeyIndex};
 use crate::records::value_log;
 use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
-use crate::sled::files::{Inspection, Unreadable};
+use crate::sled::files::Inspection;
 use crate::sled::{self, database_bytes, parse_position};
 use crate::startup::migration::OldLayout;
 
@@ -110,7 +110,7 @@ impl Opening<'_> {
         folder: &Path,
         segment_bytes: u64,
         is_full_inspection: bool,
-    ) -> Result<Inspection, Unreadable> {
+    ) -> Result<Inspection, OpenError> {
         let covers_low_water = |key: &[u8], value: &[u8]| {
             key == APPLIED_LSN_KEY && parse_position(value) >= Some(self.low_water)
         };
@@ -138,7 +138,7 @@ impl Opening<'_> {
             differing.push((slot, why));
         }
         engine.store_mut().checkpoint()?;
-        let failed = |source| OpenError::io("write to", &self.directory.path, source);
+        let failed = OpenError::io("write to", &self.directory.path);
         if !differing.is_empty() {
             tracing::warn!(
                 slots = differing.len(),
@@ -174,8 +174,8 @@ fn empty_slot(store: &mut SledStore, slot: Slot) -> Result<(), StoreError> {
 /// to a body whose sync has failed.
 pub(crate) fn rewrite_database(folder: &Path) -> Result<(), OpenError> {
     for folder in [&folder.join("blobs"), folder].into_iter().filter(|folder| folder.is_dir()) {
-        for file in files_in(folder).map_err(|source| OpenError::io("list", folder, source))? {
-            rewrite_file(&file).map_err(|source| OpenError::io("write to", &file, source))?;
+        for file in files_in(folder).map_err(OpenError::io("list", folder))? {
+            rewrite_file(&file).map_err(OpenError::io("write to", &file))?;
         }
     }
     Ok(())
@@ -185,19 +185,13 @@ pub(crate) fn rewrite_database(folder: &Path) -> Result<(), OpenError> {
 /// failure of the running node.
 fn read_value_log(store: &Path) -> Result<(), OpenError> {
     let folder = store.join(value_log::FOLDER);
-    let segments = if_exists(files_in(&folder)).map_err(|source| OpenError::io("list", &folder, source))?;
+    let segments = if_exists(files_in(&folder)).map_err(OpenError::io("list", &folder))?;
     for path in segments.unwrap_or_default() {
-        std::fs::read(&path).map_err(|source| OpenError::io("read", &path, source))?;
+        std::fs::read(&path).map_err(OpenError::io("read", &path))?;
     }
     Ok(())
 }
 
 pub(crate) fn exists(path: &Path) -> Result<bool, OpenError> {
-    path.try_exists().map_err(|source| OpenError::io("read", path, source))
-}
-
-impl From<Unreadable> for OpenError {
-    fn from(Unreadable { path, source }: Unreadable) -> OpenError {
-        OpenError::io("read", &path, source)
-    }
+    path.try_exists().map_err(OpenError::io("read", path))
 }

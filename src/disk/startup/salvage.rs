@@ -17,7 +17,7 @@ impl Opening<'_> {
     /// Builds a new store from a corrupt store's readable headers and its value log.
     pub(crate) fn salvage(&self, corrupt: StoreNumber) -> Result<OpenedStore, OpenError> {
         let (number, store) = self.salvage_with(corrupt, |from, to| {
-            value_log::link_or_copy(from, to).map_err(|source| OpenError::io("write to", to, source))?;
+            value_log::link_or_copy(from, to).map_err(OpenError::io("write to", to))?;
             let store = SledStore::open(to, self.options)?;
             self.copy_readable_blocks(from, SLED_SEGMENT_BYTES, headers::is_block, &store.database)?;
             Ok(store)
@@ -41,8 +41,7 @@ impl Opening<'_> {
         })?;
         // Running out of space would abort the copy and affect other programs.
         let needed = database_bytes(&folder)?;
-        let free =
-            os::available(&folder).map_err(|source| OpenError::io("get the size of", &folder, source))?.bytes;
+        let free = os::available(&folder).map_err(OpenError::io("get the size of", &folder))?.bytes;
         if free < needed {
             return Err(OpenError::NoRoomToRepair { path: folder, needed, free });
         }
@@ -59,7 +58,7 @@ impl Opening<'_> {
         to: &Database,
     ) -> Result<(), OpenError> {
         let (end, mut applied) = (self.inspect(from, segment_bytes, true)?.end, None);
-        sled::files::salvage::<OpenError>(from, segment_bytes, end, &mut |key, value| {
+        sled::files::salvage(from, segment_bytes, end, &mut |key, value| {
             if key == APPLIED_LSN_KEY {
                 applied = applied.max(parse_position(&value));
             } else {

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use super::format::{Change, Leaf, MessageKind, SegmentItem, scan_segment};
-use super::{Body, LogFile, Unreadable};
+use super::{Body, LogFile};
+use crate::error::OpenError;
+use crate::files::if_exists;
 
 /// Pages 0 and 1 hold sled's list of trees and its counter. The pages of the trees are numbered from here,
 /// without gaps.
@@ -56,7 +57,7 @@ pub(crate) fn inspect(
     segment_bytes: u64,
     is_full_inspection: bool,
     covers: Option<Covers<'_>>,
-) -> Result<Inspection, Unreadable> {
+) -> Result<Inspection, OpenError> {
     let Some(log) = LogFile::open(folder, segment_bytes)? else {
         return Ok(Inspection { is_corrupt: covers.is_some(), end: u64::MAX });
     };
@@ -100,7 +101,7 @@ pub(crate) fn inspect(
 }
 
 /// Reads the segments starting at position `from`.
-fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings, Unreadable> {
+fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings, OpenError> {
     let (mut found, mut segment) = (Findings::default(), Vec::new());
     let mut incomplete_since = BTreeMap::new();
     for &(position, offset) in log.segments.iter().filter(|(position, _)| *position >= from) {
@@ -164,24 +165,19 @@ fn sets_covering_key(kind: MessageKind, body: &[u8], covers: Covers<'_>) -> bool
 }
 
 /// The log position of the newest snapshot; zero if there is none, `None` if it is corrupt.
-fn newest_snapshot(folder: &Path) -> Result<Option<u64>, Unreadable> {
-    let unreadable = |path: &Path| {
-        let path = path.to_owned();
-        move |source| Unreadable { path, source }
-    };
+fn newest_snapshot(folder: &Path) -> Result<Option<u64>, OpenError> {
+    let unreadable = OpenError::io("read", folder);
     let mut newest = None;
-    for entry in fs::read_dir(folder).map_err(unreadable(folder))? {
-        let path = entry.map_err(unreadable(folder))?.path();
+    for entry in fs::read_dir(folder).map_err(unreadable)? {
+        let path = entry.map_err(unreadable)?.path();
         let position = path.file_name().and_then(|name| name.to_str()?.strip_prefix("snap."));
         if let Some(position) = position.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
             newest = newest.max(Some((position, path)));
         }
     }
     let Some((position, path)) = newest else { return Ok(Some(0)) };
-    let bytes = match fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some(0)),
-        Err(error) => return Err(unreadable(&path)(error)),
+    let Some(bytes) = if_exists(fs::read(&path)).map_err(OpenError::io("read", &path))? else {
+        return Ok(Some(0));
     };
     // Contents, their length (8 bytes), their checksum (4).
     let is_valid = bytes.len() > 12

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::format::{Change, Leaf, Message, MessageKind, SegmentItem, scan_segment};
-use super::{Body, LogFile, Unreadable};
+use super::{Body, LogFile};
+use crate::error::OpenError;
 
 /// The segment's offset in the file, and the message in the segment.
 type MessageLocation = (u64, Message);
@@ -22,12 +23,12 @@ struct Page {
 /// If a page's latest state is corrupt, an older state is used. That state may include keys that have since
 /// been removed, so the caller must verify the records by other means. If a key is visited twice, the second
 /// record is the newer one.
-pub(crate) fn salvage<E: From<Unreadable>>(
+pub(crate) fn salvage(
     folder: &Path,
     segment_bytes: u64,
     end: u64,
-    visit: &mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), E>,
-) -> Result<(), E> {
+    visit: &mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), OpenError>,
+) -> Result<(), OpenError> {
     let Some(log) = LogFile::open(folder, segment_bytes)? else { return Ok(()) };
     let mut newest_pages: Vec<Page> = pages(&log, end)?.into_values().collect();
     newest_pages.sort_unstable_by_key(|page| page.position);
@@ -40,7 +41,7 @@ pub(crate) fn salvage<E: From<Unreadable>>(
 }
 
 /// Finds the newest state of each page.
-fn pages(log: &LogFile, end: u64) -> Result<BTreeMap<u64, Page>, Unreadable> {
+fn pages(log: &LogFile, end: u64) -> Result<BTreeMap<u64, Page>, OpenError> {
     let mut pages: BTreeMap<u64, Page> = BTreeMap::new();
     let mut segment = Vec::new();
     for (position, offset) in &log.segments {
@@ -69,7 +70,7 @@ fn pages(log: &LogFile, end: u64) -> Result<BTreeMap<u64, Page>, Unreadable> {
 }
 
 /// The records of a page; empty for an index page.
-fn records(log: &LogFile, page: &Page) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Unreadable> {
+fn records(log: &LogFile, page: &Page) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, OpenError> {
     let whole = read(log, &page.whole)?;
     let mut records = BTreeMap::new();
     let Some(leaf) = whole.as_deref().and_then(Leaf::read) else { return Ok(records) };
@@ -89,10 +90,10 @@ fn records(log: &LogFile, page: &Page) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Unr
     Ok(records)
 }
 
-fn read(log: &LogFile, (offset, message): &MessageLocation) -> Result<Option<Vec<u8>>, Unreadable> {
+fn read(log: &LogFile, (offset, message): &MessageLocation) -> Result<Option<Vec<u8>>, OpenError> {
     let mut bytes = vec![0; message.body.len()];
     let begin = offset + message.body.start as u64;
-    let read = super::read_at(&log.file, &mut bytes, begin).map_err(|source| log.unreadable(source))?;
+    let read = super::read_at(&log.file, &mut bytes, begin).map_err(OpenError::io("read", &log.path))?;
     bytes.truncate(read);
     Ok(match log.body(&bytes, message.has_blob)? {
         Body::Whole(body) => Some(body),

@@ -68,7 +68,7 @@ fn write_randomly(folder: &Path, seed: u64, runs: u64, changes: u64) -> Contents
 
 fn salvaged(folder: &Path) -> Contents {
     let mut found = Contents::new();
-    salvage::<Unreadable>(folder, SEGMENT_BYTES as u64, u64::MAX, &mut |key, value| {
+    salvage(folder, SEGMENT_BYTES as u64, u64::MAX, &mut |key, value| {
         found.insert(key, value);
         Ok(())
     })
@@ -239,7 +239,7 @@ fn log_ends_before_a_message_whose_blob_was_lost() {
     let inspection = inspect(folder.path(), SEGMENT_BYTES as u64, true, Some(&covers)).unwrap();
     assert!(inspection.is_corrupt);
     let mut found = Contents::new();
-    salvage::<Unreadable>(folder.path(), SEGMENT_BYTES as u64, inspection.end, &mut |key, value| {
+    salvage(folder.path(), SEGMENT_BYTES as u64, inspection.end, &mut |key, value| {
         found.insert(key, value);
         Ok(())
     })

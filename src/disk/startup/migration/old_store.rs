@@ -70,8 +70,7 @@ impl<'a> OldStore<'a> {
         layout: OldLayout,
     ) -> Result<OldStore<'a>, OpenError> {
         let path = folder.join("blocks");
-        let block_file =
-            if_exists(File::open(&path)).map_err(|source| OpenError::io("read", &path, source))?;
+        let block_file = if_exists(File::open(&path)).map_err(OpenError::io("read", &path))?;
         Ok(OldStore { database, folder, layout, block_file })
     }
 
@@ -106,7 +105,7 @@ impl<'a> OldStore<'a> {
             return Ok(None);
         };
         let block = read_range(file, offset, length as usize)
-            .map_err(|source| OpenError::io("read the store in", self.folder, source))?;
+            .map_err(OpenError::io("read the store in", self.folder))?;
         Ok(block.filter(|block| xxh3_64(block) == checksum).map(Bytes::from))
     }
 
@@ -118,7 +117,7 @@ impl<'a> OldStore<'a> {
             slot.get() / 64,
             slot.get()
         ));
-        let record = if_exists(fs::read(&path)).map_err(|source| OpenError::io("read", &path, source))?;
+        let record = if_exists(fs::read(&path)).map_err(OpenError::io("read", &path))?;
         Ok(Bytes::from(record.unwrap_or_default()).into())
     }
 }
