@@ -16,7 +16,7 @@ pub(crate) mod space;
 pub(crate) mod stores;
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::stores::CORRUPT_PREFIX;
 use crate::error::OpenError;
-use crate::files::{private, sync_folder};
+use crate::files::{private, replace_file, sync_folder};
 use crate::format::{FORMAT, SUPPORTED_FORMATS};
 
 /// How long startup waits for another process to release the directory.
@@ -249,13 +249,7 @@ fn checksum(log: u64) -> String {
 }
 
 fn write_format(folder: &Path, format: u32, LogId(log): LogId) -> io::Result<()> {
-    let path = folder.join("format");
-    let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary)?;
-    writeln!(file, "starling-data {format} {log:016x} {}", checksum(log))?;
-    file.sync_all()?;
-    fs::rename(&temporary, &path)?;
-    sync_folder(folder)?;
+    replace_file(&folder.join("format"), &format!("starling-data {format} {log:016x} {}\n", checksum(log)))?;
     // Parent directories may be new too. Errors are ignored: a parent that we cannot open belongs to another
     // user, so we did not create it.
     for above in fs::canonicalize(folder)?.ancestors().skip(1) {

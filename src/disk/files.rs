@@ -3,7 +3,7 @@
 pub(crate) mod private;
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -73,6 +73,16 @@ pub(crate) fn rewrite_file(path: &Path) -> io::Result<()> {
         file.write_all_at(&buffer[..read], at)?;
         at += read as u64;
     }
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn replace_file(path: &Path, contents: &str) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = File::create(&temporary)?;
+    file.write_all(contents.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    path.parent().map_or(Ok(()), sync_folder)
 }
 
 /// Syncs a directory, so that its entries survive a power failure.

@@ -13,14 +13,14 @@
 //! replaced. The next successful start deletes it, or renames it if it is marked as corrupt.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use starling_storage::log::LogId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::OpenError;
-use crate::files::{if_exists, sync_folder};
+use crate::files::{if_exists, replace_file, sync_folder};
 use crate::format::LARGE_FOLDER;
 
 /// How many directory names to try for a new store when existing directories cannot be deleted.
@@ -88,13 +88,7 @@ impl Stores {
     /// Makes another store current. On success the change survives a power failure; after an error it may or
     /// may not have happened.
     pub(crate) fn set_current(&self, number: StoreNumber) -> io::Result<()> {
-        let path = self.current_file();
-        let temporary = path.with_extension("new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(self.file_contents(number).as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        sync_folder(&self.path)
+        replace_file(&self.current_file(), &self.file_contents(number))
     }
 
     /// Durably marks a store as corrupt, so that it is kept after it has been replaced.
