@@ -74,7 +74,7 @@ use self::files::disk_usage;
 use self::loader::Loader;
 pub use self::options::DiskOptions;
 use self::records::SledStore;
-pub use self::records::loading::Wanted;
+pub use self::records::loaded::Wanted;
 use self::records::usage::StoreSize;
 pub use self::sample::Sample;
 pub use self::startup::read_meta;

@@ -27,7 +27,7 @@ use starling_storage::store::StoreError;
 
 use crate::Disk;
 use crate::records::headers::SlotVersion;
-use crate::records::loading::{Loaded, LoadedSlot, Wanted};
+use crate::records::loaded::{Loaded, LoadedSlot, Wanted};
 use crate::records::{SledStore, value_log_failed};
 use crate::worker::{Event, Reporter, Worker};
 

@@ -11,7 +11,7 @@ pub(crate) mod block;
 pub(crate) mod header;
 pub(crate) mod headers;
 pub(crate) mod key_index;
-pub(crate) mod loading;
+pub(crate) mod loaded;
 mod slot_log;
 pub(crate) mod usage;
 pub(crate) mod value_log;
@@ -28,6 +28,7 @@ use starling_core::causality::{IndexState, RecordHash};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
+use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::keys::KeyRange;
 use starling_storage::op::{DuePage, DueQuery};
 use starling_storage::store::{Replacement, Store, StoreError};
@@ -35,9 +36,9 @@ use starling_storage::sums::SlotSum;
 
 use self::block::Entry;
 use self::header::Header;
-use self::headers::Headers;
+use self::headers::{Headers, SlotVersion};
 use self::key_index::KeyIndex;
-use self::loading::{Loaded, LoadedRecords, LoadedSlot, RecentReads};
+use self::loaded::{Loaded, LoadedRecords, LoadedSlot, RecentReads, Wanted};
 use self::usage::Usage;
 use self::value_log::ValueLog;
 use crate::error::OpenError;
@@ -168,6 +169,67 @@ impl SledStore {
         }
     }
 
+    pub(crate) fn load_slot(&self, slot: Slot) -> Result<(LoadedSlot, SlotVersion), StoreError> {
+        self.headers.sorted(slot).map(|(sorted, version)| (LoadedSlot::Sorted(sorted), version))
+    }
+
+    pub(crate) fn load_due(&self, query: &DueQuery) -> Result<(LoadedSlot, SlotVersion), StoreError> {
+        self.headers.due(query).map(|(page, version)| (LoadedSlot::Due(page), version))
+    }
+
+    /// Reads one key, unless its slot is in use, or the wanted body is large or not in the page cache. The header should be
+    /// in memory.
+    pub(crate) fn load_if_cached(&self, slot: Slot, key: &[u8], wanted: Wanted) -> Option<Loaded> {
+        let entry = self.headers.try_get(slot, key)?;
+        match (entry.as_ref().map(Entry::header), wanted) {
+            (None, _) => Some(Loaded::Absent),
+            (Some(header), Wanted::Hash) => Some(Loaded::Hash(header.hash)),
+            (Some(header), Wanted::Record) if header.body.length as usize > LARGE_BYTES => None,
+            (Some(header), Wanted::Record) => header
+                .join(|body| Ok(self.values.read_if_cached(header.body, body)))
+                .ok()?
+                .map(Loaded::Record),
+        }
+    }
+
+    /// Reads keys until their records add up to `bytes_max`, and returns one result for each key read.
+    ///
+    /// A result is `None` if sled has failed, which the database reports itself. It is also `None` if the body is
+    /// missing, because a compaction may have moved it since its header was read. The request then reads the key
+    /// itself, and notices any corruption.
+    pub(crate) fn load(
+        &self,
+        keys: &[Bytes],
+        wanted: Wanted,
+        bytes_max: u64,
+    ) -> io::Result<Vec<Option<Loaded>>> {
+        let (mut headers, mut bytes) = (Vec::new(), 0);
+        for key in keys {
+            let header = self.recent_reads.observe(|| self.headers.get(Slot::of_key(key), key));
+            if let (Ok(Some(entry)), Wanted::Record) = (&header, wanted) {
+                let header = entry.header();
+                // The disk fetches the other bodies while this thread waits for the first.
+                if bytes > 0 {
+                    self.values.prefetch(header.body);
+                }
+                bytes += header.record_bytes();
+            }
+            headers.push(header);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        let read = |header: Result<Option<Entry>, _>| match (header, wanted) {
+            (Err(_), _) => Ok(None),
+            (Ok(None), _) => Ok(Some(Loaded::Absent)),
+            (Ok(Some(entry)), Wanted::Hash) => Ok(Some(Loaded::Hash(entry.header().hash))),
+            (Ok(Some(entry)), Wanted::Record) => {
+                Ok(self.record_unless_missing(entry.header())?.map(Loaded::Record))
+            }
+        };
+        headers.into_iter().map(read).collect()
+    }
+
     fn record_unless_missing(&self, header: Header<'_>) -> io::Result<Option<StoredValue>> {
         note_progress();
         header.join(|body| self.values.read_into(header.body, body))
@@ -287,17 +349,6 @@ pub(crate) fn open_value_log(folder: &Path, options: &DiskOptions) -> io::Result
     private::create_dir(folder)?;
     File::create(folder.join(LAYOUT_MARKER))?;
     ValueLog::open(folder, options.value_segment_bytes())
-}
-
-/// A key in sled that belongs to a slot.
-pub(crate) fn store_key(slot: Slot, key: &[u8]) -> Vec<u8> {
-    [&slot.get().to_be_bytes(), key].concat()
-}
-
-/// The inverse of [`store_key`]; `None` if the key belongs to no slot.
-pub(crate) fn slot_and_key(store_key: &[u8]) -> Option<(Slot, &[u8])> {
-    let (slot, key) = store_key.split_first_chunk()?;
-    Some((Slot::new(u16::from_be_bytes(*slot)).ok()?, key))
 }
 
 pub(crate) fn value_log_failed(error: io::Error) -> StoreError {

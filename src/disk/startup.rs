@@ -15,17 +15,22 @@ use bytes::Bytes;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_storage::engine::Engine;
+use starling_storage::log::Untrusted;
 use starling_storage::op::MetaKey;
+use starling_storage::store::StoreError;
 use starling_storage::suspect_slots::SuspectSlots;
 
-use self::opening::Opening;
+use self::migration::OldLayout;
+use self::opening::{OpenedStore, Opening, exists};
 use super::directory::Directory;
 use super::directory::space::FreeSpace;
 use super::directory::stores::Stores;
 use super::error::OpenError;
 use super::loader::Loader;
 use super::log::FoundLog;
+use super::records::key_index::{self, KeyIndex};
 use super::records::usage::{StoreSize, Usage};
+use super::records::{SLED_SEGMENT_BYTES, SledStore};
 use super::store_thread::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
 use super::store_thread::compaction::database::DatabaseCompactor;
 use super::store_thread::compaction::schedule::CompactionSchedule;
@@ -156,5 +161,37 @@ impl Disk {
         disk.engine.end_warm_up();
         disk.dispatch_jobs();
         Ok(disk)
+    }
+}
+
+impl Opening<'_> {
+    /// Opens the current store. If it is corrupt or has an earlier format, builds a replacement. On a read
+    /// error this fails without changing any data, since the files may be readable at the next start.
+    fn open(&mut self) -> Result<OpenedStore, OpenError> {
+        let (number, low_water) = (self.stores.current()?, self.low_water);
+        let folder = self.stores.folder(number);
+        let is_new = !exists(&folder.join("db"))?;
+        if is_new && low_water > Lsn(0) {
+            // Opening would create an empty store, which the next start would mistake for the real one.
+            return Err(Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water }.into());
+        }
+        if !is_new && let Some(layout) = OldLayout::of(&folder)? {
+            return self.migrate(number, layout);
+        }
+        self.directory.raise_format()?;
+        if self.directory.last_failure().is_some() {
+            // The index may have caused the failure, or have writes that never reached the disk.
+            KeyIndex::delete(&folder.with_file_name(key_index::FOLDER))?;
+        }
+        if is_new || self.is_intact(&folder, SLED_SEGMENT_BYTES)? {
+            match SledStore::open(&folder, self.options) {
+                // The inspection missed something.
+                Err(OpenError::Store(StoreError(reason))) => tracing::error!(reason, "cannot open the store"),
+                store => {
+                    return Ok(OpenedStore { number, store: store?, is_salvaged: false, is_migrated: false });
+                }
+            }
+        }
+        self.salvage(number)
     }
 }

@@ -8,7 +8,7 @@ use starling_core::ring::slot::Slot;
 
 use super::{JOB_KEYS_MAX, Job, Load, Queue, Waiter};
 use crate::Disk;
-use crate::records::loading::{Loaded, Wanted};
+use crate::records::loaded::{Loaded, Wanted};
 
 /// One batch of requests reads at most this many records inline, which limits its time and memory.
 const BATCH_RECORDS_MAX: usize = 512;

@@ -6,7 +6,7 @@ use starling_storage::op::{DiskReply, DiskRequest, Ticket};
 
 use super::{Job, Load, Outcome, Queue, Waiter};
 use crate::Disk;
-use crate::records::loading::Wanted;
+use crate::records::loaded::Wanted;
 
 /// Further scans of the key index are refused, and their coordinators ask again.
 const WAITING_LISTINGS_MAX: usize = 256;

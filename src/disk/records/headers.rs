@@ -19,7 +19,6 @@ use starling_storage::sums::SlotSum;
 use super::block::{self, Entry};
 use super::header::Header;
 use super::slot_log::{Blocks, SlotLog};
-use super::{slot_and_key, store_key};
 use crate::error::CorruptBlock;
 use crate::panics::lock;
 use crate::sled::Database;
@@ -260,6 +259,17 @@ impl Blocks for SledBlocks<'_> {
 /// Whether a key and value from sled's files are a block of a slot log.
 pub(crate) fn is_block(key: &[u8], block: Bytes) -> bool {
     parse_block_key(key).is_some() && block::decode(block).is_ok()
+}
+
+/// A key in sled that belongs to a slot.
+pub(crate) fn store_key(slot: Slot, key: &[u8]) -> Vec<u8> {
+    [&slot.get().to_be_bytes(), key].concat()
+}
+
+/// The inverse of [`store_key`]; `None` if the key belongs to no slot.
+pub(crate) fn slot_and_key(store_key: &[u8]) -> Option<(Slot, &[u8])> {
+    let (slot, key) = store_key.split_first_chunk()?;
+    Some((Slot::new(u16::from_be_bytes(*slot)).ok()?, key))
 }
 
 fn block_key(slot: Slot, number: u64) -> Vec<u8> {

@@ -1,6 +1,7 @@
 use starling_storage::store::contract::{self, record, slot};
 use std::fs;
 
+use super::headers::store_key;
 use super::*;
 
 fn open(folder: &Path) -> SledStore {

@@ -2,7 +2,7 @@
 //!
 //! sled repairs a database on opening: it treats an unreadable part of its log as the end of the log, and
 //! overwrites what follows. That is right after a crash but wrong for any other corruption. The files are
-//! therefore [inspected](inspect) first, and records that sled would destroy are [copied](salvage) to a new
+//! therefore [inspected](inspection) first, and records that sled would destroy are [copied](salvage) to a new
 //! store.
 //!
 //! ```text
@@ -18,8 +18,8 @@
 //! This is the format of sled 0.34; the version is pinned in `Cargo.toml`.
 
 mod format;
-mod inspection;
-mod salvage;
+pub(crate) mod inspection;
+pub(crate) mod salvage;
 
 use std::fs::{self, File};
 use std::io;
@@ -27,8 +27,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use self::format::{SEGMENT_HEADER, SegmentHeader};
-pub(crate) use self::inspection::{Inspection, inspect};
-pub(crate) use self::salvage::salvage;
 use crate::error::OpenError;
 use crate::files::if_exists;
 

@@ -27,9 +27,11 @@ use crate::error::OpenError;
 use crate::format::FORMAT;
 use crate::os;
 use crate::records::header::Header;
+use crate::records::headers::{slot_and_key, store_key};
 use crate::records::usage::Usage;
-use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, slot_and_key, store_key, value_log};
-use crate::sled::{self, Database};
+use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, value_log};
+use crate::sled::Database;
+use crate::sled::files::inspection::inspect;
 
 /// Entries are copied in batches of about this size.
 const BATCH_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 4 << 20 };
@@ -132,8 +134,7 @@ impl Opening<'_> {
     /// key.
     fn partial_copy(&mut self, number: StoreNumber) -> Result<Option<(SledStore, Vec<u8>)>, OpenError> {
         let folder = self.stores.folder(number);
-        if OldLayout::of(&folder)?.is_none()
-            && !sled::files::inspect(&folder, SLED_SEGMENT_BYTES, true, None)?.is_corrupt
+        if OldLayout::of(&folder)?.is_none() && !inspect(&folder, SLED_SEGMENT_BYTES, true, None)?.is_corrupt
         {
             // The last attempt may have ended with a failed write.
             rewrite_database(&folder)?;

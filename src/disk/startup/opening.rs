@@ -1,4 +1,4 @@
-//! Opens the current store. If it is corrupt or has an earlier format, builds a replacement.
+//! Checks a store before it is opened, and switches to its replacement after a salvage or a migration.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -7,7 +7,6 @@ use bytes::Bytes;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_storage::engine::{Depth, Engine};
-use starling_storage::log::Untrusted;
 use starling_storage::op::CorruptionKind;
 use starling_storage::store::{Replacement, Store, StoreError};
 
@@ -16,12 +15,9 @@ use crate::directory::{Directory, Failure};
 use crate::error::OpenError;
 use crate::files::{files_in, if_exists, rewrite_file};
 use crate::options::DiskOptions;
-use crate::records::key_index::{self, KeyIndex};
-use crate::records::value_log;
-use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
-use crate::sled::files::Inspection;
-use crate::sled::{self, database_bytes, parse_position};
-use crate::startup::migration::OldLayout;
+use crate::records::{APPLIED_LSN_KEY, SledStore, value_log};
+use crate::sled::files::inspection::{self, Inspection};
+use crate::sled::{database_bytes, parse_position};
 
 /// A sled database up to this size is inspected in full before it is opened. For larger ones, only the part
 /// that sled reads on opening is inspected. Corruption elsewhere is found later by a read or the scrub; the
@@ -53,36 +49,6 @@ pub(crate) struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// On a read error this fails without changing any data, since the files may be readable at the next
-    /// start.
-    pub(crate) fn open(&mut self) -> Result<OpenedStore, OpenError> {
-        let (number, low_water) = (self.stores.current()?, self.low_water);
-        let folder = self.stores.folder(number);
-        let is_new = !exists(&folder.join("db"))?;
-        if is_new && low_water > Lsn(0) {
-            // Opening would create an empty store, which the next start would mistake for the real one.
-            return Err(Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water }.into());
-        }
-        if !is_new && let Some(layout) = OldLayout::of(&folder)? {
-            return self.migrate(number, layout);
-        }
-        self.directory.raise_format()?;
-        if self.directory.last_failure().is_some() {
-            // The index may have caused the failure, or have writes that never reached the disk.
-            KeyIndex::delete(&folder.with_file_name(key_index::FOLDER))?;
-        }
-        if is_new || self.is_intact(&folder, SLED_SEGMENT_BYTES)? {
-            match SledStore::open(&folder, self.options) {
-                // The inspection missed something.
-                Err(OpenError::Store(StoreError(reason))) => tracing::error!(reason, "cannot open the store"),
-                store => {
-                    return Ok(OpenedStore { number, store: store?, is_salvaged: false, is_migrated: false });
-                }
-            }
-        }
-        self.salvage(number)
-    }
-
     /// Whether sled can open a database without losing data.
     ///
     /// If the last run ended in a disk failure, the files are inspected in full regardless of size, and then
@@ -116,7 +82,7 @@ impl Opening<'_> {
         };
         // If `low_water` is zero, the log still has all entries, and the store need not contain anything.
         let covers = (self.low_water > Lsn(0)).then_some(&covers_low_water as _);
-        sled::files::inspect(folder, segment_bytes, is_full_inspection, covers)
+        inspection::inspect(folder, segment_bytes, is_full_inspection, covers)
     }
 
     /// Verifies a salvaged or migrated store against the slot checksums in the log, and makes it the current

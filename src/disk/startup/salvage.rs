@@ -11,7 +11,8 @@ use crate::directory::stores::StoreNumber;
 use crate::error::OpenError;
 use crate::os;
 use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, headers, value_log};
-use crate::sled::{self, Database, IsBlock, database_bytes, parse_position};
+use crate::sled::files::salvage::salvage;
+use crate::sled::{Database, IsBlock, database_bytes, parse_position};
 
 impl Opening<'_> {
     /// Builds a new store from a corrupt store's readable headers and its value log.
@@ -58,7 +59,7 @@ impl Opening<'_> {
         to: &Database,
     ) -> Result<(), OpenError> {
         let (end, mut applied) = (self.inspect(from, segment_bytes, true)?.end, None);
-        sled::files::salvage(from, segment_bytes, end, &mut |key, value| {
+        salvage(from, segment_bytes, end, &mut |key, value| {
             if key == APPLIED_LSN_KEY {
                 applied = applied.max(parse_position(&value));
             } else {

@@ -6,8 +6,11 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
 
+use super::inspection::inspect;
+use super::salvage::salvage;
 use super::*;
-use crate::records::{APPLIED_LSN_KEY, store_key};
+use crate::records::APPLIED_LSN_KEY;
+use crate::records::headers::store_key;
 use crate::sled::Database;
 
 const SEGMENT_BYTES: usize = 8 << 20;

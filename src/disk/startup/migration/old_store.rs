@@ -21,7 +21,8 @@ use super::old_block;
 use crate::error::OpenError;
 use crate::files::{if_exists, read_range};
 use crate::format::LARGE_FOLDER;
-use crate::records::{LAYOUT_MARKER, SLED_SEGMENT_BYTES, slot_and_key, value_log};
+use crate::records::headers::slot_and_key;
+use crate::records::{LAYOUT_MARKER, SLED_SEGMENT_BYTES, value_log};
 use crate::sled::Database;
 use crate::startup::opening::exists;
 

@@ -1,21 +1,15 @@
-//! Reads records ahead of the requests that need them; see [`crate::loader`].
+//! Holds the records that were read ahead of the requests that need them; see [`crate::loader`].
 
 use std::collections::HashMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use starling_core::causality::RecordHash;
-use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
-use starling_core::wire::frame::LARGE_BYTES;
-use starling_storage::op::{DuePage, DueQuery};
-use starling_storage::store::StoreError;
+use starling_storage::op::DuePage;
 
-use super::SledStore;
-use super::block::Entry;
-use super::headers::{SlotVersion, Sorted};
+use super::headers::Sorted;
 use crate::os;
 
 /// The size of one generation of [kept](LoadedRecords::keep) records.
@@ -133,68 +127,5 @@ impl RecentReads {
             self.streak.fetch_add(1, Ordering::Relaxed);
         }
         result
-    }
-}
-
-impl SledStore {
-    pub(crate) fn load_slot(&self, slot: Slot) -> Result<(LoadedSlot, SlotVersion), StoreError> {
-        self.headers.sorted(slot).map(|(sorted, version)| (LoadedSlot::Sorted(sorted), version))
-    }
-
-    pub(crate) fn load_due(&self, query: &DueQuery) -> Result<(LoadedSlot, SlotVersion), StoreError> {
-        self.headers.due(query).map(|(page, version)| (LoadedSlot::Due(page), version))
-    }
-
-    /// Reads one key, unless its slot is in use, or the wanted body is large or not in the page cache. The header should be
-    /// in memory.
-    pub(crate) fn load_if_cached(&self, slot: Slot, key: &[u8], wanted: Wanted) -> Option<Loaded> {
-        let entry = self.headers.try_get(slot, key)?;
-        match (entry.as_ref().map(Entry::header), wanted) {
-            (None, _) => Some(Loaded::Absent),
-            (Some(header), Wanted::Hash) => Some(Loaded::Hash(header.hash)),
-            (Some(header), Wanted::Record) if header.body.length as usize > LARGE_BYTES => None,
-            (Some(header), Wanted::Record) => header
-                .join(|body| Ok(self.values.read_if_cached(header.body, body)))
-                .ok()?
-                .map(Loaded::Record),
-        }
-    }
-
-    /// Reads keys until their records add up to `bytes_max`, and returns one result for each key read.
-    ///
-    /// A result is `None` if sled has failed, which the database reports itself. It is also `None` if the body is
-    /// missing, because a compaction may have moved it since its header was read. The request then reads the key
-    /// itself, and notices any corruption.
-    pub(crate) fn load(
-        &self,
-        keys: &[Bytes],
-        wanted: Wanted,
-        bytes_max: u64,
-    ) -> io::Result<Vec<Option<Loaded>>> {
-        let (mut headers, mut bytes) = (Vec::new(), 0);
-        for key in keys {
-            let header = self.recent_reads.observe(|| self.headers.get(Slot::of_key(key), key));
-            if let (Ok(Some(entry)), Wanted::Record) = (&header, wanted) {
-                let header = entry.header();
-                // The disk fetches the other bodies while this thread waits for the first.
-                if bytes > 0 {
-                    self.values.prefetch(header.body);
-                }
-                bytes += header.record_bytes();
-            }
-            headers.push(header);
-            if bytes >= bytes_max {
-                break;
-            }
-        }
-        let read = |header: Result<Option<Entry>, _>| match (header, wanted) {
-            (Err(_), _) => Ok(None),
-            (Ok(None), _) => Ok(Some(Loaded::Absent)),
-            (Ok(Some(entry)), Wanted::Hash) => Ok(Some(Loaded::Hash(entry.header().hash))),
-            (Ok(Some(entry)), Wanted::Record) => {
-                Ok(self.record_unless_missing(entry.header())?.map(Loaded::Record))
-            }
-        };
-        headers.into_iter().map(read).collect()
     }
 }
