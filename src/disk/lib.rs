@@ -45,7 +45,6 @@ mod sample;
 mod sled;
 mod startup;
 mod store_thread;
-mod sync_timer;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -71,7 +70,10 @@ use self::directory::{Directory, Failure};
 pub use self::directory::{LOST_FOLDER_PREFIX, is_node_file, lock_directory};
 pub use self::error::{OpenError, Poisoned};
 use self::files::disk_usage;
-use self::loader::Loader;
+use self::loader::{LoadReport, Loader};
+use self::log::sync_timer::SyncTimer;
+pub use self::log::sync_timer::SyncTimes;
+use self::log::writer::{WriterJob, WriterReport};
 pub use self::options::DiskOptions;
 use self::records::SledStore;
 pub use self::records::loaded::Wanted;
@@ -82,10 +84,8 @@ use self::store_thread::checkpoint_schedule::CheckpointSchedule;
 use self::store_thread::compaction::schedule::CompactionSchedule;
 use self::store_thread::compaction::{Progress, Target};
 use self::store_thread::scrub::Scrub;
-use self::store_thread::{Comparison, JobResult, StoreJob};
-use self::sync_timer::SyncTimer;
-pub use self::sync_timer::SyncTimes;
-use self::worker::{Event, Worker, WriterJob};
+use self::store_thread::{Comparison, JobResult, StoreJob, StoreReport};
+use self::worker::Worker;
 
 /// How long closing waits for the memtable flush. Service managers kill a process that takes much longer.
 const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
@@ -93,6 +93,15 @@ const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
 /// Compaction is considered after each checkpoint, and at least this often: a full node logs nothing, and so
 /// makes no checkpoints.
 const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A report from one of the threads.
+pub(crate) enum Event {
+    Log(WriterReport),
+    Store(StoreReport),
+    Loaded(LoadReport),
+    /// A job failed, and its thread has exited.
+    Failed(String),
+}
 
 /// The disk of one node.
 ///
@@ -113,7 +122,7 @@ pub struct Disk {
     /// for the store thread.
     writer_busy_since: Option<Instant>,
     store_busy_since: Option<Instant>,
-    /// When the idle store thread will report [`Event::Idle`], unless it gets a job first.
+    /// When the idle store thread will report [`StoreReport::Idle`], unless it gets a job first.
     store_sleeps_until: Option<Instant>,
     /// Until then, the store thread gets only urgent jobs.
     store_rests_until: Instant,
@@ -428,7 +437,7 @@ impl Disk {
 
     fn on_event(&mut self, event: Event, replies: &mut Vec<DiskReply>) {
         match event {
-            Event::Synced(through) => {
+            Event::Log(WriterReport::Synced(through)) => {
                 self.writer_busy_since = None;
                 self.engine.synced(through, replies);
                 let checkpoints = &mut self.checkpoints;
@@ -442,14 +451,14 @@ impl Disk {
                     self.compaction.on_checkpoint(low_water);
                 }
             }
-            Event::EndMarkerSynced => self.end_markers_synced += 1,
-            Event::StoreJobDone(result, size) => {
+            Event::Log(WriterReport::EndMarkerSynced) => self.end_markers_synced += 1,
+            Event::Store(StoreReport::Done(result, size)) => {
                 self.end_store_job();
                 self.store_size = size;
                 self.on_store_job_done(result);
             }
-            Event::Loaded { thread, outcome } => self.on_loaded(thread, outcome, replies),
-            Event::Idle => self.store_sleeps_until = None,
+            Event::Loaded(report) => self.on_loaded(report, replies),
+            Event::Store(StoreReport::Idle) => self.store_sleeps_until = None,
             Event::Failed(reason) => {
                 self.poison(reason);
             }

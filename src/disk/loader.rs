@@ -29,7 +29,7 @@ use crate::Disk;
 use crate::records::headers::SlotVersion;
 use crate::records::loaded::{Loaded, LoadedSlot, Wanted};
 use crate::records::{SledStore, value_log_failed};
-use crate::worker::{Event, Reporter, Worker};
+use crate::worker::{Reporter, Worker};
 
 /// The maximum number of load threads. One is started only when all others are busy.
 const THREADS_MAX: usize = 32;
@@ -117,6 +117,9 @@ impl Job {
 
 type Task = Box<dyn FnOnce() -> Result<Outcome, StoreError> + Send>;
 
+/// The index of a thread, and the result of its job.
+pub(super) type LoadReport = (usize, Outcome);
+
 pub(super) enum Outcome {
     /// One result per load, for a prefix of the job.
     Records(Vec<Option<Loaded>>),
@@ -132,7 +135,7 @@ struct LoadThread {
 
 pub(super) struct Loader {
     threads: Vec<LoadThread>,
-    reporter: Reporter,
+    reporter: Reporter<LoadReport>,
     /// The loads of separate requests, indexed by [`Wanted`].
     loads: [VecDeque<Load>; 2],
     /// Indexed by [`Queue`].
@@ -145,7 +148,7 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    pub(super) fn new(reporter: Reporter) -> Loader {
+    pub(super) fn new(reporter: Reporter<LoadReport>) -> Loader {
         let (threads, loads, queues, finished, last_bulk, hits) = Default::default();
         Loader { threads, reporter, loads, queues, finished, last_bulk, hits }
     }
@@ -184,9 +187,9 @@ impl Loader {
     fn idle_thread(&mut self) -> Option<usize> {
         let thread = self.threads.iter().take_while(|thread| thread.job.is_some()).count();
         if thread == self.threads.len() && thread < THREADS_MAX {
-            let run = move |tasks: &Receiver<Task>, reporter: &Reporter| {
+            let run = move |tasks: &Receiver<Task>, report: &Reporter<LoadReport>| {
                 for task in tasks {
-                    reporter.report(Event::Loaded { thread, outcome: task().map_err(|error| error.0)? });
+                    report(Ok((thread, task().map_err(|error| error.0)?)));
                 }
                 Ok(())
             };
@@ -222,7 +225,7 @@ impl Loader {
 }
 
 impl Disk {
-    pub(crate) fn on_loaded(&mut self, thread: usize, outcome: Outcome, replies: &mut Vec<DiskReply>) {
+    pub(crate) fn on_loaded(&mut self, (thread, outcome): LoadReport, replies: &mut Vec<DiskReply>) {
         let Some((mut job, _)) = self.loader.threads[thread].job.take() else { return };
         let Outcome::Records(results) = outcome else { return self.finish_listing(job, outcome, replies) };
         let (wanted, unread) = (job.wanted, job.loads.split_off(results.len()));

@@ -17,7 +17,9 @@
 //! segment to recycle as a spare, the log prepares a new file between groups, and grows it to match the used
 //! length of the current segment. The new spare needs no sync until it becomes a segment.
 
-pub(crate) mod segment_file;
+mod segment_file;
+pub(crate) mod sync_timer;
+pub(crate) mod writer;
 
 use std::fs::{self, File};
 use std::io::{self, Read};

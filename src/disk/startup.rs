@@ -8,7 +8,7 @@ pub(crate) mod warm_up;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Sender, channel};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use super::directory::space::FreeSpace;
 use super::directory::stores::Stores;
 use super::error::OpenError;
 use super::loader::Loader;
-use super::log::FoundLog;
+use super::log::{FoundLog, writer};
 use super::records::key_index::{self, KeyIndex};
 use super::records::usage::{StoreSize, Usage};
 use super::records::{SLED_SEGMENT_BYTES, SledStore};
@@ -35,9 +35,26 @@ use super::store_thread::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
 use super::store_thread::compaction::database::DatabaseCompactor;
 use super::store_thread::compaction::schedule::CompactionSchedule;
 use super::store_thread::scrub::Scrub;
-use super::sync_timer::SyncTimer;
-use super::worker::{self, Reporter};
-use super::{Disk, DiskOptions, store_thread};
+use super::worker::Reporter;
+use super::{Disk, DiskOptions, Event, store_thread};
+use crate::log::sync_timer::SyncTimer;
+
+/// Sends the threads' reports to the disk, and wakes the task that polls it.
+struct Mailbox {
+    sender: Sender<Event>,
+    wake: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl Mailbox {
+    fn reporter<R: 'static>(&self, event: fn(R) -> Event) -> Reporter<R> {
+        let (sender, wake) = (self.sender.clone(), self.wake.clone());
+        Arc::new(move |report| {
+            // This fails only after the disk was dropped.
+            let _ = sender.send(report.map_or_else(Event::Failed, event));
+            wake();
+        })
+    }
+}
 
 /// Reads a node's metadata from its log, without opening the store or changing anything. It is empty if the
 /// directory is new or does not exist.
@@ -108,10 +125,11 @@ impl Disk {
         stores.remove_others(opened.number);
         let log = found.resume(options.segment_bytes).map_err(OpenError::io("write to the log of", path))?;
         let (sender, events) = channel();
-        let reporter = Reporter { events: sender, wake: Arc::new(wake) };
+        let mailbox = Mailbox { sender, wake: Arc::new(wake) };
         let no_thread = OpenError::io("start a thread for", path);
         let sync_timer = SyncTimer::default();
-        let writer = worker::writer(log, sync_timer.clone(), reporter.clone()).map_err(no_thread)?;
+        let writer =
+            writer::start(log, sync_timer.clone(), mailbox.reporter(Event::Log)).map_err(no_thread)?;
         let now = Instant::now();
         let entry = if must_replay { Lsn(0) } else { engine.last() };
         // If the log is empty, the store has never had a record, so there is nothing to verify, count or index.
@@ -126,9 +144,10 @@ impl Disk {
         }
         let idle = options.checkpoint_interval.min(QUIET_SPAN);
         let compactor = DatabaseCompactor::new(stores, opened.number, options.clone());
-        let loader = Loader::new(reporter.clone());
+        let loader = Loader::new(mailbox.reporter(Event::Loaded));
         let store_thread =
-            store_thread::start(opened.store, usage, compactor, idle, reporter).map_err(no_thread)?;
+            store_thread::start(opened.store, usage, compactor, idle, mailbox.reporter(Event::Store))
+                .map_err(no_thread)?;
         let mut disk = Disk {
             writer,
             sync_timer,

@@ -22,8 +22,8 @@ use self::compaction::database::DatabaseCompactor;
 use self::compaction::values::ValueCompaction;
 use self::compaction::{Progress, Target};
 use super::records::SledStore;
-use super::records::usage::Usage;
-use super::worker::{Event, Reporter, Worker};
+use super::records::usage::{StoreSize, Usage};
+use super::worker::{Reporter, Worker};
 
 /// A job for the store thread.
 pub(super) enum StoreJob {
@@ -35,8 +35,15 @@ pub(super) enum StoreJob {
     Verify { first: Slot, last: Slot, depth: Depth, expected: Sums },
     /// Run the next step of a compaction, or start one. It may use `room` bytes of disk space.
     Compact { target: Target, room: u64 },
-    /// Report [`Event::Idle`] after this time, unless another job arrives first.
+    /// Report [`StoreReport::Idle`] after this time, unless another job arrives first.
     Sleep(Duration),
+}
+
+pub(super) enum StoreReport {
+    /// A job is finished, after which the store has this size.
+    Done(JobResult, StoreSize),
+    /// The thread has been idle for a while, so a checkpoint or maintenance may be due.
+    Idle,
 }
 
 /// The result of a [`StoreJob`].
@@ -73,18 +80,18 @@ struct StoreThread {
     database_compactor: DatabaseCompactor,
 }
 
-/// Starts the thread. It reports [`Event::Idle`] when it has had no job for the time `idle`, or for the time
+/// Starts the thread. It reports [`StoreReport::Idle`] when it has had no job for the time `idle`, or for the time
 /// given by [`StoreJob::Sleep`].
 pub(super) fn start(
     store: SledStore,
     usage: Usage,
     database_compactor: DatabaseCompactor,
     idle: Duration,
-    reporter: Reporter,
+    report: Reporter<StoreReport>,
 ) -> io::Result<Worker<StoreJob>> {
-    Worker::spawn("starling-store", reporter, move |jobs, reporter| {
+    Worker::spawn("starling-store", report, move |jobs, report| {
         let mut store_thread = StoreThread { store, usage, value_compaction: None, database_compactor };
-        let outcome = store_thread.run(jobs, idle, reporter);
+        let outcome = store_thread.run(jobs, idle, report);
         if let Err(StoreError(reason)) = &outcome {
             store_thread.store.database.abandon(reason);
         }
@@ -97,14 +104,14 @@ impl StoreThread {
         &mut self,
         jobs: &Receiver<StoreJob>,
         idle: Duration,
-        reporter: &Reporter,
+        report: &Reporter<StoreReport>,
     ) -> Result<(), StoreError> {
         let mut timeout = idle;
         loop {
             let job = match jobs.recv_timeout(std::mem::replace(&mut timeout, idle)) {
                 Ok(job) => job,
                 Err(RecvTimeoutError::Timeout) => {
-                    reporter.report(Event::Idle);
+                    report(Ok(StoreReport::Idle));
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
@@ -145,7 +152,7 @@ impl StoreThread {
                     continue;
                 }
             };
-            reporter.report(Event::StoreJobDone(result, self.usage.size(&self.store.values.lengths())));
+            report(Ok(StoreReport::Done(result, self.usage.size(&self.store.values.lengths()))));
         }
     }
 

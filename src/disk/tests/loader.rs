@@ -196,7 +196,7 @@ fn listing_of_a_slot_includes_a_key_that_is_flushed_after_the_thread_has_read_it
     disk.dispatch_jobs();
     let loaded = loop {
         match disk.events.recv_timeout(TIMEOUT).unwrap() {
-            loaded @ Event::Loaded { .. } => break loaded,
+            loaded @ Event::Loaded(_) => break loaded,
             other => disk.on_event(other, &mut Vec::new()),
         }
     };
