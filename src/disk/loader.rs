@@ -6,12 +6,9 @@
 //! submit(may_wait)       ──▶                                    ──▶ the request is executed
 //! ```
 //!
-//! Loading is only an optimisation: [`Disk::submit`] reads whatever has not been loaded. The engine asks the
-//! store only for keys that are not in memory, so a write after the load is harmless until it is flushed.
-//! When a flush begins, the loads of its keys therefore become *stale*.
-
-mod requests;
-mod scans;
+//! Loading is only an optimisation: [`Disk::submit`](crate::Disk::submit) reads whatever has not been loaded.
+//! The engine asks the store only for keys that are not in memory, so a write after the load is harmless until
+//! it is flushed. When a flush begins, the loads of its keys therefore become *stale*.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
@@ -19,15 +16,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_core::id::Lsn;
-use starling_core::ring::slot::Slot;
 use starling_core::wire::keys::KeyPage;
 use starling_storage::engine::Engine;
 use starling_storage::op::{DiskReply, DiskRequest, Ticket};
 use starling_storage::store::StoreError;
 
-use crate::Disk;
 use crate::records::headers::SlotVersion;
-use crate::records::loaded::{Loaded, LoadedSlot, Wanted};
+use crate::records::loaded::{Loaded, LoadedRecords, LoadedSlot, Wanted};
 use crate::records::{SledStore, value_log_failed};
 use crate::worker::{Reporter, Worker};
 
@@ -41,16 +36,12 @@ const JOB_KEYS_MAX: usize = 8;
 /// A job reads no more records once they add up to this size.
 const JOB_BYTES_MAX: u64 = 1 << 20;
 
+/// Further scans of the key index are refused, and their coordinators ask again.
+const WAITING_LISTINGS_MAX: usize = 256;
+
 struct Load {
     key: Bytes,
     is_stale: bool,
-}
-
-impl Load {
-    /// The key must not be in the memtable.
-    fn of(key: &Bytes) -> Load {
-        Load { key: key.clone(), is_stale: false }
-    }
 }
 
 /// The work of one thread. Its loads are all of one kind, so that a hash does not wait for other keys' values.
@@ -143,14 +134,40 @@ pub(super) struct Loader {
     finished: Vec<(Load, Wanted, Option<Loaded>)>,
     /// The number of the latest bulk load.
     last_bulk: u64,
-    /// The number of consecutive requests that were found in memory.
-    hits: u64,
 }
 
 impl Loader {
     pub(super) fn new(reporter: Reporter<LoadReport>) -> Loader {
-        let (threads, loads, queues, finished, last_bulk, hits) = Default::default();
-        Loader { threads, reporter, loads, queues, finished, last_bulk, hits }
+        let (threads, loads, queues, finished, last_bulk) = Default::default();
+        Loader { threads, reporter, loads, queues, finished, last_bulk }
+    }
+
+    pub(super) fn queue_load(&mut self, key: Bytes, wanted: Wanted) {
+        self.loads[wanted as usize].push_back(Load { key, is_stale: false });
+    }
+
+    /// Returns the number of the bulk load.
+    pub(super) fn queue_bulk_load(&mut self, keys: &[&Bytes], wanted: Wanted) -> u64 {
+        self.last_bulk += 1;
+        for keys in keys.chunks(JOB_KEYS_MAX) {
+            self.queue_job(Waiter::Bulk(self.last_bulk), wanted, keys.iter().copied().cloned());
+        }
+        self.last_bulk
+    }
+
+    /// Holds back a request until a thread has read its part of the store. Only a `ReadMany` has `keys`.
+    pub(super) fn queue_scan(&mut self, ticket: Ticket, request: DiskRequest, keys: Vec<Bytes>) {
+        self.queue_job(Waiter::Scan(ticket, request), Wanted::Record, keys.into_iter());
+    }
+
+    /// The keys must not be in the memtable.
+    fn queue_job(&mut self, waiter: Waiter, wanted: Wanted, keys: impl Iterator<Item = Bytes>) {
+        let job = Job { waiter, wanted, loads: keys.map(|key| Load { key, is_stale: false }).collect() };
+        self.queues[job.queue().unwrap_or(Queue::Background) as usize].push_back(job);
+    }
+
+    pub(super) fn has_room_for_listing(&self) -> bool {
+        self.queues[Queue::Index as usize].len() < WAITING_LISTINGS_MAX
     }
 
     /// Gives the queued work to idle threads.
@@ -180,7 +197,7 @@ impl Loader {
     }
 
     /// Whether a thread exists or can be started. If not, requests must read the store themselves.
-    fn has_threads(&mut self) -> bool {
+    pub(super) fn has_threads(&mut self) -> bool {
         !self.threads.is_empty() || self.idle_thread().is_some()
     }
 
@@ -204,6 +221,87 @@ impl Loader {
         self.threads[thread].job = Some((job, Instant::now()));
     }
 
+    /// Ends a thread's job. If a request has waited for it, returns that request, which must be executed now.
+    pub(super) fn finish(
+        &mut self,
+        (thread, outcome): LoadReport,
+        store: &mut SledStore,
+        replies: &mut Vec<DiskReply>,
+    ) -> Option<(Ticket, DiskRequest)> {
+        let (job, _) = self.threads[thread].job.take()?;
+        match (outcome, job) {
+            (Outcome::Records(results), job) => return self.finish_loads(job, results, &mut store.loaded),
+            // Keys may have moved from the memtable to the store since the thread read it.
+            (Outcome::Slot((_, version)), job) if !store.headers.is_current(&version) => {
+                self.queues[Queue::Background as usize].push_back(job);
+            }
+            (Outcome::Slot((loaded, _)), Job { waiter: Waiter::Scan(ticket, request), .. }) => {
+                store.loaded_slot = Some(loaded);
+                return Some((ticket, request));
+            }
+            (Outcome::Keys((lsn, page)), Job { waiter: Waiter::Scan(ticket, _), .. }) => {
+                replies.push(DiskReply::KeysListed { ticket, lsn, page: Some(page) });
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// A waiting `ReadMany` is shortened to the keys before the first one that was not read.
+    fn finish_loads(
+        &mut self,
+        mut job: Job,
+        results: Vec<Option<Loaded>>,
+        records: &mut LoadedRecords,
+    ) -> Option<(Ticket, DiskRequest)> {
+        let (wanted, unread) = (job.wanted, job.loads.split_off(results.len()));
+        let finished = job.loads.into_iter().zip(results);
+        if let Waiter::Requests = job.waiter {
+            unread.into_iter().rev().for_each(|load| self.loads[wanted as usize].push_front(load));
+            self.finished.extend(finished.map(|(load, result)| (load, wanted, result)));
+            return None;
+        }
+        for (load, loaded) in finished.filter(|(load, _)| !load.is_stale) {
+            loaded.into_iter().for_each(|loaded| records.keep(&load.key, loaded));
+        }
+        let Waiter::Scan(ticket, mut request) = job.waiter else { return None };
+        if let DiskRequest::ReadMany { keys, .. } = &mut request {
+            let first_unread = unread.first().map(|load| &load.key);
+            keys.truncate(keys.iter().take_while(|key| Some(*key) != first_unread).count().max(1));
+        }
+        Some((ticket, request))
+    }
+
+    /// Moves the results for separate requests to `records`, and returns their keys.
+    pub(super) fn take_loaded(&mut self, records: &mut LoadedRecords) -> Vec<(Bytes, Wanted)> {
+        let mut keys = Vec::with_capacity(self.finished.len());
+        for (load, wanted, result) in self.finished.drain(..) {
+            if let Some(loaded) = result.filter(|_| !load.is_stale) {
+                records.keep(&load.key, loaded.clone());
+                records.add_to_batch(load.key.clone(), loaded);
+            }
+            keys.push((load.key, wanted));
+        }
+        keys
+    }
+
+    pub(super) fn bulk_loaded_through(&self) -> u64 {
+        let number = |job: &Job| if let Waiter::Bulk(number) = job.waiter { Some(number) } else { None };
+        let queued = self.queues[Queue::Background as usize].iter().find_map(number);
+        let unfinished = self.running().filter_map(number).chain(queued);
+        unfinished.min().map_or(self.last_bulk, |first| first - 1)
+    }
+
+    /// Marks the queued, running and finished loads of these keys as stale.
+    pub(super) fn invalidate(&mut self, is_stale: impl Fn(&[u8]) -> bool) {
+        let running = self.threads.iter_mut().filter_map(|thread| Some(&mut thread.job.as_mut()?.0));
+        let of_jobs = running.chain(self.queues.iter_mut().flatten()).flat_map(|job| &mut job.loads);
+        let finished = self.finished.iter_mut().map(|(load, ..)| load);
+        for load in of_jobs.chain(self.loads.iter_mut().flatten()).chain(finished) {
+            load.is_stale |= is_stale(&load.key);
+        }
+    }
+
     /// Drops the work that has not started.
     pub(super) fn clear_queues(&mut self) {
         (self.loads, self.queues) = Default::default();
@@ -221,40 +319,5 @@ impl Loader {
     /// See [`Worker::abandon`].
     pub(super) fn abandon(&mut self) {
         self.threads.iter_mut().for_each(|thread| thread.worker.abandon());
-    }
-}
-
-impl Disk {
-    pub(crate) fn on_loaded(&mut self, (thread, outcome): LoadReport, replies: &mut Vec<DiskReply>) {
-        let Some((mut job, _)) = self.loader.threads[thread].job.take() else { return };
-        let Outcome::Records(results) = outcome else { return self.finish_listing(job, outcome, replies) };
-        let (wanted, unread) = (job.wanted, job.loads.split_off(results.len()));
-        let finished = job.loads.into_iter().zip(results);
-        if let Waiter::Requests = job.waiter {
-            unread.into_iter().rev().for_each(|load| self.loader.loads[wanted as usize].push_front(load));
-            return self.loader.finished.extend(finished.map(|(load, result)| (load, wanted, result)));
-        }
-        for (load, loaded) in finished.filter(|(load, _)| !load.is_stale) {
-            loaded.into_iter().for_each(|loaded| self.engine.store_mut().loaded.keep(&load.key, loaded));
-        }
-        if let Waiter::Scan(ticket, request) = job.waiter {
-            self.finish_read(ticket, request, unread.first().map(|load| &load.key), replies);
-        }
-    }
-
-    /// Discards the results, also future ones, of the loads so far of keys that may be about to change in the store.
-    pub(crate) fn invalidate_loads(&mut self, may_change: impl Fn(&Engine<SledStore>, Slot, &[u8]) -> bool) {
-        let mut loaded = std::mem::take(&mut self.engine.store_mut().loaded);
-        let is_stale = |key: &[u8]| may_change(&self.engine, Slot::of_key(key), key);
-        loaded.discard(is_stale);
-        let Loader { threads, loads, queues, finished, .. } = &mut self.loader;
-        let running = threads.iter_mut().filter_map(|thread| Some(&mut thread.job.as_mut()?.0));
-        let of_jobs = running.chain(queues.iter_mut().flatten()).flat_map(|job| &mut job.loads);
-        for load in
-            of_jobs.chain(loads.iter_mut().flatten()).chain(finished.iter_mut().map(|(load, ..)| load))
-        {
-            load.is_stale |= is_stale(&load.key);
-        }
-        self.engine.store_mut().loaded = loaded;
     }
 }

@@ -26,18 +26,20 @@ use super::directory::Directory;
 use super::directory::space::FreeSpace;
 use super::directory::stores::Stores;
 use super::error::OpenError;
+use super::handle::state::{Disk, Event};
 use super::loader::Loader;
+use super::log::sync_timer::SyncTimer;
 use super::log::{FoundLog, writer};
+use super::options::DiskOptions;
 use super::records::key_index::{self, KeyIndex};
 use super::records::usage::{StoreSize, Usage};
 use super::records::{SLED_SEGMENT_BYTES, SledStore};
+use super::store_thread;
 use super::store_thread::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
 use super::store_thread::compaction::database::DatabaseCompactor;
 use super::store_thread::compaction::schedule::CompactionSchedule;
 use super::store_thread::scrub::Scrub;
 use super::worker::Reporter;
-use super::{Disk, DiskOptions, Event, store_thread};
-use crate::log::sync_timer::SyncTimer;
 
 /// Sends the threads' reports to the disk, and wakes the task that polls it.
 struct Mailbox {
@@ -153,6 +155,7 @@ impl Disk {
             sync_timer,
             store_thread,
             loader,
+            cache_hits: 0,
             engine,
             events,
             directory,

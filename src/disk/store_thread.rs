@@ -3,7 +3,6 @@
 
 pub(crate) mod checkpoint_schedule;
 pub(crate) mod compaction;
-pub(crate) mod jobs;
 pub(crate) mod scrub;
 
 use std::collections::BTreeMap;

@@ -1,18 +1,29 @@
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
 
-use starling_core::causality::{Applied, Change, MergeKind, Record, RecordAge};
-use starling_core::id::Actor;
+use bytes::Bytes;
+use starling_core::causality::{Applied, Change, MergeKind, Record, RecordAge, Refusal};
+use starling_core::id::{Actor, Lsn};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::count::Count;
 use starling_core::wire::keys::KeyRange;
 use starling_storage::log::Untrusted;
-use starling_storage::op::{Stored, Ticket};
+use starling_storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Stored, Ticket};
 use starling_storage::store::contract::{put, record};
 use starling_storage::store::{Replacement, Store};
 
 use super::*;
+use crate::directory::{Directory, Failure};
+use crate::files::disk_usage;
+use crate::handle::state::Event;
+use crate::records::SledStore;
+use crate::store_thread::StoreJob;
+use crate::store_thread::compaction::Target;
 
 mod checkpoints;
 mod compaction;

@@ -13,7 +13,7 @@ use starling_core::ring::slot::{SLOTS, Slot};
 use starling_storage::engine::WARMED_SLOT_RECORDS_MAX;
 use starling_storage::store::StoreError;
 
-use crate::Disk;
+use crate::handle::state::Disk;
 
 /// The interval between progress log messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

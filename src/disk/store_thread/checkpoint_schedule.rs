@@ -19,29 +19,29 @@ const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
 const REPLAY_ENTRIES_MAX: u64 = 1_000_000;
 
 /// The checkpoint interval on a nearly full disk, where deletes must free their space quickly.
-pub(super) const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
+pub(crate) const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
 /// The state of the disk, as far as checkpoints depend on it.
 #[derive(Default)]
-pub(super) struct DiskState {
+pub(crate) struct DiskState {
     /// Whether anything has changed since the last checkpoint.
-    pub(super) is_dirty: bool,
-    pub(super) is_replayed: bool,
-    pub(super) is_nearly_full: bool,
-    pub(super) is_memtable_full: bool,
+    pub(crate) is_dirty: bool,
+    pub(crate) is_replayed: bool,
+    pub(crate) is_nearly_full: bool,
+    pub(crate) is_memtable_full: bool,
     /// Whether a compaction needs a checkpoint to delete its segments.
-    pub(super) is_compaction_waiting: bool,
-    pub(super) memtable_bytes: u64,
-    pub(super) unflushed_entries: u64,
+    pub(crate) is_compaction_waiting: bool,
+    pub(crate) memtable_bytes: u64,
+    pub(crate) unflushed_entries: u64,
     /// How much unflushed data the free space allows.
-    pub(super) deferred_bytes_max: u64,
+    pub(crate) deferred_bytes_max: u64,
 }
 
 pub(crate) struct CheckpointSchedule {
     /// The bytes of log that the last checkpoint does not cover.
     pub(crate) logged_bytes: u64,
     /// How many of them had been logged when the latest flush began.
-    pub(super) flushed_bytes: u64,
+    pub(crate) flushed_bytes: u64,
     /// When a record was last read or written.
     pub(crate) used_at: Instant,
     /// Whether a record has been read or written since `used_at` was set. This flag lets `used_at` be updated
@@ -80,7 +80,7 @@ impl CheckpointSchedule {
     }
 
     /// Whether to make a checkpoint as soon as the memtable has been flushed.
-    pub(super) fn is_due(&self, disk: &DiskState, options: &DiskOptions, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, disk: &DiskState, options: &DiskOptions, now: Instant) -> bool {
         let (logged, age) = (self.logged_bytes, now.duration_since(self.last));
         let bounds_replay = logged >= options.checkpoint_bytes
             || disk.unflushed_entries >= REPLAY_ENTRIES_MAX

@@ -1,8 +1,10 @@
 //! Tests that flipped bits and lost records are detected by reads and the scrub, never served, reported once,
 //! and dropped.
 
+use starling_core::causality::RecordHash;
 use starling_core::stored_value::StoredValue;
-use starling_storage::log::{Entry, LogId};
+use starling_storage::engine::Engine;
+use starling_storage::log::{Entry, Group, LogId};
 
 use super::super::log::FoundLog;
 use super::compaction::compact;

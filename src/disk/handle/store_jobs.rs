@@ -1,4 +1,4 @@
-//! Chooses the store thread's next job: a flush batch, a checkpoint or maintenance.
+//! Chooses the store thread's next job (a flush batch, a checkpoint or maintenance), and handles its result.
 //!
 //! The store thread competes with requests for CPU time and for the disk. Its jobs are therefore short, and
 //! it rests after each one unless its work is urgent.
@@ -7,10 +7,13 @@
 use std::time::{Duration, Instant};
 
 use starling_storage::engine::Engine;
+use starling_storage::op::CorruptionKind;
 
-use super::StoreJob;
-use super::checkpoint_schedule::{CheckpointSchedule, DiskState, FULL_DISK_INTERVAL};
-use crate::Disk;
+use super::state::Disk;
+use crate::records::SledStore;
+use crate::store_thread::checkpoint_schedule::{CheckpointSchedule, DiskState, FULL_DISK_INTERVAL};
+use crate::store_thread::compaction::{Progress, Target};
+use crate::store_thread::{Comparison, JobResult, StoreJob};
 
 /// The maximum number of records per flush batch. Urgent batches are larger, so that they need fewer syncs of
 /// the value log. Tests use fewer records, so that a flush takes several batches.
@@ -191,5 +194,71 @@ impl Disk {
         self.checkpoints.after_replay &= !self.engine.is_replayed();
         (self.checkpoints.wanted, self.checkpoints.is_flushed_since) = (None, false);
         StoreJob::Checkpoint(self.engine.flushed_through())
+    }
+
+    pub(super) fn on_store_job_done(&mut self, result: JobResult) {
+        match result {
+            JobResult::Flushed(flush_batch) => {
+                self.engine.flushed(flush_batch);
+                if !self.engine.is_replayed() && self.progress_logged_at.elapsed() >= Duration::from_secs(1) {
+                    self.progress_logged_at = Instant::now();
+                    let left_bytes = self.engine.unflushed_bytes();
+                    tracing::info!(left_bytes, "replaying the log into the store");
+                }
+            }
+            JobResult::Checkpointed(through) => {
+                self.engine.set_memory(self.options.record_memory_bytes(self.engine.sums().records()));
+                self.checkpoints.entry = self.engine.checkpoint(through);
+                self.checkpoints.unconfirmed_low_water = Some(through);
+                self.consider_compaction();
+            }
+            JobResult::Verified(comparison) => self.on_verified(&comparison),
+            JobResult::Compacted(progress, store) => {
+                let loaded = std::mem::take(&mut self.engine.store_mut().loaded);
+                *self.engine.store_mut() = SledStore { loaded, ..*store };
+                self.compaction.on_step(progress, self.engine.last(), &self.options);
+                if progress == Progress::Finished {
+                    if self.compaction.target == Target::Database {
+                        self.compaction.database.compacted =
+                            (self.database_bytes(), self.store_size.headers());
+                    }
+                    self.consider_compaction();
+                }
+            }
+        }
+    }
+
+    fn on_verified(&mut self, comparison: &Comparison) {
+        for (slot, corrupt) in &comparison.differing {
+            let why = if *corrupt > 0 { CorruptionKind::Corrupt } else { CorruptionKind::Mismatch };
+            if self.suspect_slots.mark(*slot, why) {
+                self.suspect_slots.count_corrupt(*corrupt);
+                tracing::error!(%slot, damaged = corrupt, "a slot in the store has corrupt or missing records");
+            }
+        }
+        let was_verified = self.scrub.is_verified();
+        self.engine.mark_verified(comparison.slots());
+        self.scrub.on_compared(comparison.last, comparison.bytes, Instant::now());
+        if self.scrub.is_verified() && !was_verified {
+            tracing::info!(
+                untrusted = self.suspect_slots.slots().len(),
+                "verified the store against the log"
+            );
+            self.consider_compaction();
+        }
+    }
+
+    pub(super) fn consider_compaction(&mut self) {
+        self.compaction_considered_at = Instant::now();
+        if self.scrub.is_verified() && !self.is_closing {
+            self.check_space();
+            self.compaction.collect_values_if_needed(self.store_size, self.space.free_bytes(), &self.options);
+            let (bytes, is_full) = (self.database_bytes(), self.space.is_below_floor());
+            self.compaction.shrink_database_if_needed(bytes, self.store_size, is_full, &self.options);
+        }
+    }
+
+    pub(crate) fn database_bytes(&self) -> u64 {
+        self.engine.store().database.disk_bytes()
     }
 }

@@ -1,13 +1,16 @@
-//! Loads records ahead of the inputs that need them, which wait until then.
+//! Decides which requests wait for the [loader](crate::loader) to read their records.
 //!
 //! A thread is only worth its cost if the read has to wait: handing a load over takes CPU time, and breaks up the
 //! node's batches. A single record that is in sled's cache or the page cache is therefore read inline.
 
 use bytes::Bytes;
+use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
+use starling_storage::engine::Engine;
+use starling_storage::op::{DiskReply, DiskRequest, Ticket};
 
-use super::{JOB_KEYS_MAX, Job, Load, Queue, Waiter};
-use crate::Disk;
+use super::state::Disk;
+use crate::records::SledStore;
 use crate::records::loaded::{Loaded, Wanted};
 
 /// One batch of requests reads at most this many records inline, which limits its time and memory.
@@ -26,17 +29,17 @@ impl Disk {
     /// submit it before the next [`dispatch_jobs`](Disk::dispatch_jobs).
     pub fn needs_load(&mut self, key: &Bytes, wanted: Wanted) -> bool {
         if self.engine.store().has_read.take() {
-            self.loader.hits = 0;
+            self.cache_hits = 0;
         }
-        self.loader.hits += 1;
-        if self.loader.hits > CHECKS_AFTER_MISS && !self.loader.hits.is_multiple_of(SAMPLE_INTERVAL) {
+        self.cache_hits += 1;
+        if self.cache_hits > CHECKS_AFTER_MISS && !self.cache_hits.is_multiple_of(SAMPLE_INTERVAL) {
             return false;
         }
         let slot = Slot::of_key(key);
         if !self.is_miss(slot, key) {
             return false;
         }
-        self.loader.hits = 0;
+        self.cache_hits = 0;
         let store = self.engine.store();
         if store.loaded.has(key, wanted) {
             return false;
@@ -78,22 +81,13 @@ impl Disk {
     /// Queues the load of a key that [needs](Disk::needs_load) one now. [`take_loaded`](Disk::take_loaded) will
     /// return it exactly once. Call [`dispatch_jobs`](Disk::dispatch_jobs) after a batch of calls.
     pub fn start_load(&mut self, key: Bytes, wanted: Wanted) {
-        self.loader.loads[wanted as usize].push_back(Load { key, is_stale: false });
+        self.loader.queue_load(key, wanted);
     }
 
     /// Returns the keys whose loads a [`poll`](Disk::poll) has found finished. Requests for them use the loaded
     /// records until the next [`dispatch_jobs`](Disk::dispatch_jobs).
     pub fn take_loaded(&mut self) -> Vec<(Bytes, Wanted)> {
-        let mut keys = Vec::with_capacity(self.loader.finished.len());
-        for (load, wanted, result) in self.loader.finished.drain(..) {
-            if let Some(loaded) = result.filter(|_| !load.is_stale) {
-                let records = &mut self.engine.store_mut().loaded;
-                records.keep(&load.key, loaded.clone());
-                records.add_to_batch(load.key.clone(), loaded);
-            }
-            keys.push((load.key, wanted));
-        }
-        keys
+        self.loader.take_loaded(&mut self.engine.store_mut().loaded)
     }
 
     /// Selects the keys that need a load before a request for all of them.
@@ -107,21 +101,52 @@ impl Disk {
     /// Queues the loads that [`keys_to_load`](Disk::keys_to_load) has just returned. They are finished once
     /// [`bulk_loaded_through`](Disk::bulk_loaded_through) reaches the returned number.
     pub fn start_bulk_load(&mut self, keys: &[&Bytes], wanted: Wanted) -> u64 {
-        self.loader.last_bulk += 1;
-        for keys in keys.chunks(JOB_KEYS_MAX) {
-            let (waiter, loads) =
-                (Waiter::Bulk(self.loader.last_bulk), keys.iter().copied().map(Load::of).collect());
-            self.loader.queues[Queue::Background as usize].push_back(Job { waiter, wanted, loads });
-        }
-        self.loader.last_bulk
+        self.loader.queue_bulk_load(keys, wanted)
     }
 
     /// All bulk loads up to this number are finished.
     #[must_use]
     pub fn bulk_loaded_through(&self) -> u64 {
-        let number = |job: &Job| if let Waiter::Bulk(number) = job.waiter { Some(number) } else { None };
-        let queued = self.loader.queues[Queue::Background as usize].iter().find_map(number);
-        let unfinished = self.loader.running().filter_map(number).chain(queued);
-        unfinished.min().map_or(self.loader.last_bulk, |first| first - 1)
+        self.loader.bulk_loaded_through()
+    }
+
+    /// Hands a request that [may wait](DiskRequest::may_wait) to the loader, or refuses it. Returns any request
+    /// that must be executed now.
+    pub(super) fn defer_scan(
+        &mut self,
+        ticket: Ticket,
+        request: DiskRequest,
+        replies: &mut Vec<DiskReply>,
+    ) -> Option<DiskRequest> {
+        if !request.may_wait() || self.suspect_slots.answer(ticket, &request).is_some() {
+            return Some(request);
+        }
+        let keys = match &request {
+            DiskRequest::ListKeys { .. } if !self.is_verified() || !self.loader.has_room_for_listing() => {
+                replies.push(DiskReply::KeysListed { ticket, lsn: Lsn(0), page: None });
+                return None;
+            }
+            DiskRequest::ReadMany { keys, .. } => {
+                match self.keys_to_load(keys.iter().collect(), Wanted::Record) {
+                    keys if keys.is_empty() => return Some(request),
+                    keys => keys.into_iter().cloned().collect(),
+                }
+            }
+            _ => Vec::new(),
+        };
+        if !self.loader.has_threads() {
+            return Some(request);
+        }
+        self.loader.queue_scan(ticket, request, keys);
+        None
+    }
+
+    /// Discards the finished and pending loads of keys that may be about to change in the store.
+    pub(super) fn invalidate_loads(&mut self, may_change: impl Fn(&Engine<SledStore>, Slot, &[u8]) -> bool) {
+        let mut loaded = std::mem::take(&mut self.engine.store_mut().loaded);
+        let is_stale = |key: &[u8]| may_change(&self.engine, Slot::of_key(key), key);
+        loaded.discard(is_stale);
+        self.loader.invalidate(is_stale);
+        self.engine.store_mut().loaded = loaded;
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use starling_core::ring::slot::Slot;
 use starling_storage::store::StoreError;
 
-use crate::Disk;
+use super::state::Disk;
 use crate::records::SledStore;
 
 /// A sample has at least half this many records, if the node does. One slot may have more.
