@@ -167,3 +167,13 @@ fn puts_and_gets_need_no_counters_maps_or_registers() {
         }
     }
 }
+
+#[test]
+fn storage_and_disk_have_no_cycles() {
+    for root in ["storage", "disk"] {
+        let files = imports(root);
+        assert!(files.values().flatten().count() > 50, "too few imports were found in {root}");
+        assert_eq!(in_cycles(&files), [""; 0], "these files import each other");
+        assert_eq!(in_cycles(&between_folders(&files)), [""; 0], "these folders import each other");
+    }
+}
