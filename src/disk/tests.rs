@@ -7,7 +7,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Change, MergeKind, Record, RecordAge, Refusal};
+use starling_core::causality::{Applied, Change, MergeKind, RecordAge, Refusal};
 use starling_core::id::{Actor, Lsn};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::count::Count;
@@ -50,7 +50,11 @@ fn small_options() -> DiskOptions {
 }
 
 fn open(path: &Path) -> Disk {
-    Disk::open(path, small_options(), || {}).unwrap()
+    open_with(path, small_options())
+}
+
+fn open_with(path: &Path, options: DiskOptions) -> Disk {
+    Disk::open(path, options, || {}).unwrap()
 }
 
 /// Opens a disk, and waits until it has checked all records and their values.
@@ -144,6 +148,39 @@ fn wait_until(disk: &mut Disk, mut done: impl FnMut(&Disk) -> bool) {
     }
 }
 
+fn flush(disk: &mut Disk) {
+    let last = disk.engine.last();
+    wait_until(disk, |disk| disk.flushed_through() >= last);
+}
+
+fn await_checkpoint(disk: &mut Disk) {
+    wait_until(disk, |disk| {
+        disk.checkpoints.unconfirmed_low_water.is_none() && disk.store_busy_since.is_none()
+    });
+}
+
+#[track_caller]
+fn assert_verifies(disk: &mut Disk) {
+    wait_until(disk, Disk::is_verified);
+    assert_eq!(disk.untrusted_slots().len(), 0);
+}
+
+fn put_keys(disk: &mut Disk, count: u64, value: fn(u64) -> Vec<u8>) {
+    (0..count).for_each(|number| _ = update(disk, key(number), put(number + 1, Some(&value(number)))));
+}
+
+fn closed_with_keys(path: &Path, count: u64, value: fn(u64) -> Vec<u8>) {
+    let mut disk = open(path);
+    put_keys(&mut disk, count, value);
+    disk.close().unwrap();
+}
+
+/// The log's segment files, in order.
+fn log_segments(log: &Path) -> Vec<PathBuf> {
+    let files = BTreeSet::from_iter(files::files_in(log).unwrap());
+    files.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "seg")).collect()
+}
+
 fn value(number: u64) -> Vec<u8> {
     vec![number as u8; 1_000]
 }
@@ -152,9 +189,7 @@ fn value(number: u64) -> Vec<u8> {
 fn contents_survive_a_clean_close_and_a_drop_without_close() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = open(folder.path());
-    for number in 0..3_000 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
+    put_keys(&mut disk, 3_000, value);
     let meta = vec![(MetaKey::Start, Some(Bytes::from_static(b"start")))];
     disk.submit(Ticket(0), DiskRequest::Meta { entries: meta }, &mut Vec::new()).unwrap();
     let (last, sums) = (Lsn(3_001), disk.sums().clone());
@@ -172,14 +207,12 @@ fn contents_survive_a_clean_close_and_a_drop_without_close() {
     let mut disk = open(folder.path());
     assert!(disk.durable() >= last);
     check(&mut disk);
-    wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_verifies(&mut disk);
     check(&mut disk);
     disk.close().unwrap();
     let mut disk = open(folder.path());
     check(&mut disk);
-    wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_verifies(&mut disk);
 }
 
 #[test]
@@ -193,9 +226,7 @@ fn checkpoints_keep_the_log_short() {
         let last = disk.engine.last();
         wait_until(&mut disk, |disk| disk.durable() >= last && disk.engine.flushed_through() >= last);
     }
-    wait_until(&mut disk, |disk| {
-        disk.checkpoints.unconfirmed_low_water.is_none() && disk.store_busy_since.is_none()
-    });
+    await_checkpoint(&mut disk);
     disk.close().unwrap();
     let log_bytes: u64 = fs::read_dir(folder.path().join("log"))
         .unwrap()
@@ -218,7 +249,7 @@ fn open_fails_while_the_directory_is_in_use() {
 fn only_updates_are_refused_below_the_free_space_floor() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { free_space_floor: u64::MAX, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     let (_, applied) = update(&mut disk, key(1), put(1, Some(b"v")));
     assert!(
         matches!(applied, Applied::Refused(Refusal::DiskFull { free_bytes: 1.., floor_bytes: u64::MAX })),
@@ -269,7 +300,7 @@ fn full_disk_accepts_deletes_and_returns_their_space() {
 fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { backlog_bytes_max: 20_000, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     let refused = (0..100).find(|number| {
         let (_, applied) = update(&mut disk, key(*number), put(number + 1, Some(&value(1))));
         applied == Applied::Refused(Refusal::Overloaded)
@@ -295,11 +326,7 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
 #[test]
 fn lost_records_are_detected_per_slot() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk = open(folder.path());
-    for number in 0..200 {
-        update(&mut disk, key(number), put(number + 1, Some(b"v")));
-    }
-    disk.close().unwrap();
+    closed_with_keys(folder.path(), 200, |_| b"v".into());
     // Remove a record from the store without a log entry, as a truncated or corrupt file would.
     let mut store = SledStore::open(&folder.path().join("store"), &small_options()).unwrap();
     let lost = key(7);
@@ -402,11 +429,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn open_fails_when_store_is_missing_or_log_is_corrupt() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk = open(folder.path());
-    for number in 0..50 {
-        update(&mut disk, key(number), put(number + 1, Some(b"v")));
-    }
-    disk.close().unwrap();
+    closed_with_keys(folder.path(), 50, |_| b"v".into());
     let (store, aside) = (folder.path().join("store"), folder.path().join("aside"));
     fs::rename(&store, &aside).unwrap();
     for _ in 0..2 {
@@ -416,9 +439,7 @@ fn open_fails_when_store_is_missing_or_log_is_corrupt() {
     }
     fs::rename(&aside, &store).unwrap();
     let log = folder.path().join("log");
-    let mut segments: Vec<PathBuf> = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path()).collect();
-    segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
-    segments.sort();
+    let segments = log_segments(&log);
     let first = fs::OpenOptions::new().read(true).write(true).open(&segments[0]).unwrap();
     let mut byte = [0];
     first.read_exact_at(&mut byte, 300).unwrap();
@@ -467,7 +488,7 @@ fn failed_log_write_poisons_the_disk_permanently() {
 fn hanging_thread_poisons_the_disk() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { stall_limit: Duration::ZERO, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     let started = Instant::now();
     let mut replies = Vec::new();
     let poisoned = loop {
@@ -513,7 +534,7 @@ fn child_process_writes_until_killed() {
     let Some(path) = std::env::var_os(CHILD) else { return };
     println!("opening");
     let rewrites = std::env::var_os(COMPACT_REPEATEDLY).is_some();
-    let mut disk = Disk::open(Path::new(&path), small_options(), || {}).unwrap();
+    let mut disk = open_with(Path::new(&path), small_options());
     let (mut waiting, mut replies) = (VecDeque::new(), Vec::new());
     // Versions continue after the last one in the directory, so that no dot is ever used twice.
     let mut version = disk.durable().0 + 1;
@@ -541,17 +562,16 @@ fn child_process_writes_until_killed() {
     }
 }
 
-fn version_of(record: &Record) -> u64 {
-    let values = record.values();
-    assert_eq!(values.len(), 1);
-    u64::from_le_bytes(values[0][..8].try_into().unwrap())
+/// Checks that each key has one value, which is at least as new as its durable version.
+fn assert_has_versions(disk: &mut Disk, durable: &BTreeMap<u64, u64>, context: &str) {
+    for (&number, &version) in durable {
+        let Stored::Present(record) = read(disk, key(number)) else { panic!("{context}: key {number} gone") };
+        let [value] = &record.values()[..] else { panic!("{context}: key {number} is {record:?}") };
+        assert!(u64::from_le_bytes(*value.first_chunk().unwrap()) >= version, "{context}: key {number}");
+    }
 }
 
-fn start_child(folder: &Path) -> (std::process::Child, impl Iterator<Item = String> + use<>) {
-    start_child_with(folder, &[])
-}
-
-fn start_child_with(
+fn start_child(
     folder: &Path,
     settings: &[(&str, &str)],
 ) -> (std::process::Child, impl Iterator<Item = String> + use<>) {
@@ -574,7 +594,7 @@ fn nothing_durable_is_lost_to_kill_9() {
     let folder = tempfile::tempdir().unwrap();
     let mut durable = BTreeMap::new();
     for round in 0_u64..15 {
-        let (mut child, lines) = start_child(folder.path());
+        let (mut child, lines) = start_child(folder.path(), &[]);
         // Kill the child, whatever it is doing, after a number of acknowledgements that varies by round.
         let mut acknowledged = 0;
         let target = 1 + round * round * 40;
@@ -592,7 +612,7 @@ fn nothing_durable_is_lost_to_kill_9() {
         assert!(acknowledged >= target, "the child exited before it was killed");
 
         // Kill a second child during startup.
-        let (mut child, mut lines) = start_child(folder.path());
+        let (mut child, mut lines) = start_child(folder.path(), &[]);
         assert!(lines.any(|line| line.contains("opening")));
         let started = Instant::now();
         while started.elapsed() < Duration::from_micros(round * 700) {
@@ -602,14 +622,7 @@ fn nothing_durable_is_lost_to_kill_9() {
         child.wait().unwrap();
 
         let mut disk = open(folder.path());
-        let check = |disk: &mut Disk| {
-            for (number, version) in &durable {
-                let Stored::Present(record) = read(disk, key(*number)) else {
-                    panic!("round {round}: key {number} is gone")
-                };
-                assert!(version_of(&record) >= *version, "round {round}: key {number}");
-            }
-        };
+        let check = |disk: &mut Disk| assert_has_versions(disk, &durable, &format!("round {round}"));
         check(&mut disk);
         if round % 3 == 0 {
             wait_until(&mut disk, Disk::is_verified);
@@ -679,16 +692,11 @@ fn missing_outdated_or_corrupt_key_index_is_rebuilt() {
 #[test]
 fn store_that_failed_from_corruption_is_salvaged_at_the_next_start() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk = open(folder.path());
-    for number in 0..300 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
-    disk.close().unwrap();
+    closed_with_keys(folder.path(), 300, value);
     fs::write(folder.path().join("failed"), "store").unwrap();
     let mut disk = open(folder.path());
     assert!(folder.path().join("store-2").exists() && !folder.path().join("store").exists());
-    wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_verifies(&mut disk);
     assert_eq!(read(&mut disk, key(7)), Stored::Present(record(8, &value(7))));
     assert_eq!(listed(&mut disk), 300);
 }
@@ -697,11 +705,7 @@ fn store_that_failed_from_corruption_is_salvaged_at_the_next_start() {
 fn corrupt_store_is_kept_unless_the_copy_is_complete() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
-    let mut disk = open(folder.path());
-    for number in 0..50 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
-    disk.close().unwrap();
+    closed_with_keys(folder.path(), 50, value);
     let mut bytes = fs::read(path("store/db")).unwrap();
     bytes[5] ^= 1;
     fs::write(path("store/db"), bytes).unwrap();
@@ -726,11 +730,7 @@ fn corrupt_store_is_kept_unless_the_copy_is_complete() {
 #[test]
 fn corrupt_store_without_its_log_is_not_changed() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk = open(folder.path());
-    for number in 0..300 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
-    disk.close().unwrap();
+    closed_with_keys(folder.path(), 300, value);
     fs::remove_dir_all(folder.path().join("log")).unwrap();
     let db = folder.path().join("store/db");
     // sled refuses to open a database with a corrupt snapshot.

@@ -7,7 +7,7 @@ use crate::store_thread::checkpoint_schedule::QUIET_SPAN;
 fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     for number in 0..20 {
         update(&mut disk, key(number % 2), put(number + 1, Some(b"v")));
     }
@@ -31,7 +31,7 @@ fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
 fn idle_disk_makes_a_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     update(&mut disk, key(1), put(1, Some(b"v")));
     let last = disk.engine.last();
     wait_until(&mut disk, |disk| disk.durable() == last && disk.store_busy_since.is_none());
@@ -56,12 +56,10 @@ fn idle_disk_makes_a_checkpoint() {
 fn resting_store_thread_flushes_only_when_the_memtable_is_full() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     disk.store_rests_until = Instant::now() + 100 * TIMEOUT;
     // These writes make a checkpoint due, but fit in the memtable.
-    for number in 0..600 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
+    put_keys(&mut disk, 600, value);
     wait_until(&mut disk, |disk| disk.durable() == Lsn(600));
     assert!(disk.checkpoints.wanted.is_some() && !disk.engine.is_flushing());
     update(&mut disk, key(600), put(601, Some(&[1; 500_000])));

@@ -12,11 +12,6 @@ fn value_log_bytes(path: &Path) -> u64 {
         .sum()
 }
 
-fn flush(disk: &mut Disk) {
-    let last = disk.engine.last();
-    wait_until(disk, |disk| disk.flushed_through() >= last);
-}
-
 pub(super) fn compact(disk: &mut Disk, mut meanwhile: impl FnMut(&mut Disk)) {
     let before = disk.compaction.count;
     wait_until(disk, Disk::is_verified);
@@ -35,10 +30,8 @@ pub(super) fn compact(disk: &mut Disk, mut meanwhile: impl FnMut(&mut Disk)) {
 fn writes_and_removals_during_compaction_are_not_undone() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { compact_bytes_per_second: 4 << 20, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
-    for number in 0..600 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
+    let mut disk = open_with(folder.path(), options);
+    put_keys(&mut disk, 600, value);
     let mut version = 10_000;
     let mut removed = 0;
     compact(&mut disk, |disk| {
@@ -76,8 +69,7 @@ fn writes_and_removals_during_compaction_are_not_undone() {
     wait_until(&mut disk, |disk| disk.durable() == disk.engine.last());
     drop(disk);
     let mut disk = open(folder.path());
-    wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_verifies(&mut disk);
     check(&mut disk);
     compact(&mut disk, |_| {});
     check(&mut disk);
@@ -94,7 +86,7 @@ fn value_log_stays_bounded_under_overwrites_and_is_freed_by_removals() {
         compact_percent: 300,
         ..small_options()
     };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     let settle = |disk: &mut Disk| {
         disk.checkpoints.logged_bytes = disk.options.checkpoint_bytes;
         wait_until(disk, |disk| {
@@ -123,10 +115,8 @@ fn value_log_stays_bounded_under_overwrites_and_is_freed_by_removals() {
 fn compaction_is_abandoned_on_close_and_when_space_runs_out() {
     let folder = tempfile::tempdir().unwrap();
     let slow = DiskOptions { compact_bytes_per_second: 1, ..small_options() };
-    let mut disk = Disk::open(folder.path(), slow, || {}).unwrap();
-    for number in 0..300 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
+    let mut disk = open_with(folder.path(), slow);
+    put_keys(&mut disk, 300, value);
     flush(&mut disk);
     let run_one_step = |disk: &mut Disk| {
         disk.compaction.request(Target::ValueLog);
@@ -146,12 +136,7 @@ fn compaction_is_abandoned_on_close_and_when_space_runs_out() {
 fn check(folder: &Path, durable: &BTreeMap<u64, u64>, context: &str) {
     let mut disk = open(folder);
     for round in ["at once", "after the memtable flush"] {
-        for (number, version) in durable {
-            let Stored::Present(record) = read(&mut disk, key(*number)) else {
-                panic!("{context}: key {number} is gone {round}")
-            };
-            assert!(version_of(&record) >= *version, "{context}: key {number} {round}");
-        }
+        assert_has_versions(&mut disk, durable, &format!("{context}, {round}"));
         wait_until(&mut disk, |disk| disk.scrub.passes > 0);
     }
     assert_eq!(disk.untrusted_slots().len(), 0, "{context}");
@@ -168,7 +153,7 @@ fn nothing_durable_is_lost_to_kill_9_during_compactions() {
     let mut rng = starling_core::rng::Rng::from_number(30);
     let mut compactions = 0;
     for round in 0..kills {
-        let (mut child, lines) = start_child_with(folder.path(), &[(COMPACT_REPEATEDLY, "1")]);
+        let (mut child, lines) = start_child(folder.path(), &[(COMPACT_REPEATEDLY, "1")]);
         let (mut acknowledged, target) = (0, rng.between(1, 2_500));
         // Start counting acknowledgements only after the child has printed `required` lines about
         // compactions. The first such line announces the first compaction.

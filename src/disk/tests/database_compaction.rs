@@ -7,10 +7,8 @@ const KEYS: u64 = 3_000;
 /// Opens a disk that flushes only for checkpoints, and writes and flushes [`KEYS`] keys.
 fn filled(path: &Path, options: DiskOptions) -> Disk {
     let options = DiskOptions { memtable_bytes: 1 << 20, checkpoint_bytes: 1 << 30, ..options };
-    let mut disk = Disk::open(path, options, || {}).unwrap();
-    for number in 0..KEYS {
-        update(&mut disk, key(number), put(number + 1, Some(b"v")));
-    }
+    let mut disk = open_with(path, options);
+    put_keys(&mut disk, KEYS, |_| b"v".into());
     checkpoint(&mut disk);
     disk
 }

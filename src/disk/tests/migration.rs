@@ -128,7 +128,10 @@ fn leftover_copy_of_an_earlier_release_is_not_resumed() {
 #[test]
 fn old_store_with_a_corrupt_block_is_migrated_and_kept() {
     let folder = sample(8);
-    flip_bit_in(&folder.path().join("store/blocks"), &records::headers::store_key(Slot::of_key(&key(77)), &key(77)));
+    flip_bit_in(
+        &folder.path().join("store/blocks"),
+        &records::headers::store_key(Slot::of_key(&key(77)), &key(77)),
+    );
     let mut disk = open_verified(folder.path());
     assert_eq!(read(&mut disk, key(77)), Stored::Lost);
     disk.untrusted_slots().clone().into_iter().for_each(|slot| _ = drop_corrupt(&mut disk, slot));

@@ -49,10 +49,8 @@ pub(super) fn drop_corrupt(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
 /// Opens a disk with this scrub rate and writes 200 keys.
 fn disk_with_200_keys(path: &Path, scrub_bytes_per_second: u64) -> Disk {
     let options = DiskOptions { scrub_bytes_per_second, ..small_options() };
-    let mut disk = Disk::open(path, options, || {}).unwrap();
-    for number in 0..200 {
-        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
-    }
+    let mut disk = open_with(path, options);
+    put_keys(&mut disk, 200, value);
     disk
 }
 
@@ -151,20 +149,16 @@ fn scrub_finds_corruption_that_no_read_hits() {
     assert!(disk.scrub.bytes > 0);
     disk.close().unwrap();
     let mut disk = open(folder.path());
-    wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_verifies(&mut disk);
 }
 
 #[test]
 fn existing_corruption_is_reported_after_startup() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
-    let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.flushed_through() == last);
+    flush(&mut disk);
     disk.begin_checkpoint();
-    wait_until(&mut disk, |disk| {
-        disk.checkpoints.unconfirmed_low_water.is_none() && disk.store_busy_since.is_none()
-    });
+    await_checkpoint(&mut disk);
     let slot = corrupt(&mut disk, 7, false);
     disk.close().unwrap();
     let mut disk = open(folder.path());
@@ -182,12 +176,9 @@ fn existing_corruption_is_reported_after_startup() {
 fn record_missing_at_open_is_reported_lost_by_the_first_read() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
-    let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.flushed_through() == last);
+    flush(&mut disk);
     disk.begin_checkpoint();
-    wait_until(&mut disk, |disk| {
-        disk.checkpoints.unconfirmed_low_water.is_none() && disk.store_busy_since.is_none()
-    });
+    await_checkpoint(&mut disk);
     corrupt(&mut disk, 8, true);
     disk.close().unwrap();
     let mut disk = open(folder.path());
@@ -201,8 +192,7 @@ fn warm_up_fills_the_cache_and_reports_corruption() {
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let slot = corrupt(&mut disk, 8, true);
     disk.close().unwrap();
-    let mut disk =
-        Disk::open(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, || {}).unwrap();
+    let mut disk = open_with(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() });
     assert!(disk.engine.cached_bytes() > 199_000);
     assert!(disk.untrusted_slots().iter().eq([&slot]));
     assert_eq!(
@@ -240,7 +230,7 @@ fn verification_finds_a_stray_record() {
     disk.close().unwrap();
 
     let options = DiskOptions { warm_up_max: TIMEOUT, scrub_bytes_per_second: 0, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    let mut disk = open_with(folder.path(), options);
     wait_until(&mut disk, Disk::is_verified);
     assert!(disk.untrusted_slots().iter().eq([&slot]));
 }
@@ -250,16 +240,15 @@ fn store_size_is_correct_after_warm_up_and_replay() {
     let folder = tempfile::tempdir().unwrap();
     disk_with_200_keys(folder.path(), 0).close().unwrap();
     let lazy = DiskOptions { memtable_bytes: 1 << 20, warm_up_max: TIMEOUT, ..small_options() };
-    let mut disk = Disk::open(folder.path(), lazy.clone(), || {}).unwrap();
+    let mut disk = open_with(folder.path(), lazy.clone());
     wait_until(&mut disk, |disk| disk.is_verified() && !disk.is_dirty());
     let last = (150..250).map(|number| overwrite(&mut disk, key(number), 1_000, b"short")).last().unwrap();
     wait_until(&mut disk, |disk| disk.durable() >= last);
     drop(disk);
 
     let live_bytes = |options| {
-        let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
-        wait_until(&mut disk, Disk::is_verified);
-        assert!(disk.untrusted_slots().is_empty());
+        let mut disk = open_with(folder.path(), options);
+        assert_verifies(&mut disk);
         let bytes = disk.store_size.live;
         disk.close().unwrap();
         bytes
@@ -272,8 +261,7 @@ fn store_size_is_correct_after_warm_up_and_replay() {
 fn scrub_continues_after_the_startup_verification() {
     let folder = tempfile::tempdir().unwrap();
     disk_with_200_keys(folder.path(), 0).close().unwrap();
-    let mut disk =
-        Disk::open(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, || {}).unwrap();
+    let mut disk = open_with(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() });
     wait_until(&mut disk, Disk::is_verified);
     let slot = corrupt(&mut disk, 8, true);
     wait_until(&mut disk, |disk| disk.untrusted_slots().contains(&slot));
@@ -291,12 +279,10 @@ fn corrupt_store_can_be_compacted_and_then_repaired() {
     assert_eq!(disk.compaction.count, 1);
     assert_eq!(read_lost(&mut disk, 7), Stored::Lost);
     assert_eq!(drop_corrupt(&mut disk, slot).1, 1);
-    let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.engine.flushed_through() == last);
+    flush(&mut disk);
     disk.close().unwrap();
     let mut disk = open(folder.path());
-    wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_verifies(&mut disk);
     assert_eq!(read(&mut disk, key(7)), Stored::Absent);
 }
 
@@ -374,9 +360,7 @@ fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
         }
     }
     let good = scan(&log).unwrap();
-    let mut segments: Vec<PathBuf> = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path()).collect();
-    segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
-    segments.sort();
+    let segments = log_segments(&log);
     assert!(segments.len() >= 3);
     let (mut refused, mut cut, mut padding) = (0, 0, 0);
     let mut cut_at = BTreeSet::new();
