@@ -82,12 +82,6 @@ use recorder::Recorder;
 pub(super) use run::{record, run};
 use schedule_runner::{FAULT_SPAN_MAX, ScheduleRunner};
 
-/// The time limit for a fault-free cluster to bootstrap and serve on all nodes.
-const BOOTSTRAP_MAX: Duration = Duration::from_secs(30);
-
-/// The time limit for a healed node to start serving.
-const RECOVERY_MAX: Duration = Duration::from_secs(60);
-
 /// A node that is woken more often than this in one virtual millisecond is in a busy loop, which is a
 /// violation. A node is woken at most once per microsecond, so this must be below 1,000.
 const WAKES_PER_MILLI_MAX: usize = 250;

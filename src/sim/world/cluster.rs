@@ -10,7 +10,6 @@ use starling_core::time::Moment;
 
 use super::checkers::Checkers;
 use super::event_queue::{Event, EventQueue};
-use super::scenario::FOREVER;
 use crate::disk::{CrashOutcome, Disk};
 use crate::fault_filter::FaultFilter;
 use crate::faults::{FaultKind, Swarm};
@@ -19,6 +18,9 @@ use crate::hosts::Hosts;
 use crate::network::Network;
 use crate::report::Counts;
 use crate::trace::{About, Trace};
+
+/// The duration of a crash or pause that lasts until a driver ends it.
+pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
 
 /// How long a clean shutdown may take before the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

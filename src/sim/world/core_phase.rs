@@ -24,8 +24,9 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 
+use super::World;
 use super::cluster::Cluster;
-use super::{RECOVERY_MAX, World, liveness};
+use super::liveness::{self, RECOVERY_MAX};
 use crate::faults::FaultKind;
 use crate::host;
 use crate::hosts::Hosts;

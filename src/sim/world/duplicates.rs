@@ -34,7 +34,7 @@ use starling_storage::op::MetaKey;
 use super::backups::{Backups, Dependent};
 use super::clients::Clients;
 use super::cluster::Cluster;
-use super::event_queue::Event;
+use super::event_queue::{DuplicateEvent, Event};
 use super::zombies::{self, Zombie};
 use crate::clock::Clock;
 use crate::disk::Disk;
@@ -86,16 +86,6 @@ enum Kind {
         started_at: Moment,
     },
     Zombie(Zombie),
-}
-
-/// An event for the second process.
-pub(super) enum DuplicateEvent {
-    /// A message or a client request. Only zombies have a client.
-    Input(Box<Input>),
-    Wake,
-    DiskExecute,
-    DiskSynced,
-    ClientWake,
 }
 
 impl Duplicates {

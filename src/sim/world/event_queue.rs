@@ -8,9 +8,9 @@ use starling_core::id::{NodeId, SessionId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::peer::PeerMessage;
+use starling_protocol::input::Input;
 use starling_storage::op::{DiskRequest, Ticket};
 
-use super::duplicates::DuplicateEvent;
 use crate::platform::Connection;
 
 /// The current time and all future events.
@@ -160,7 +160,7 @@ pub(super) enum Event {
         boot: u64,
         down: Duration,
     },
-    /// A running node may be recovered on another machine, so that its old process becomes a [zombie](super::zombies).
+    /// A running node may be recovered on another machine, so that its old process becomes a zombie.
     ZombieStart,
     /// An event for the second process of a node.
     DuplicateProcess {
@@ -190,4 +190,14 @@ pub(super) enum FaultEnd {
     Clog((usize, usize)),
     SlowDisk { host: usize, slowness: u64 },
     FullDisk { host: usize },
+}
+
+/// An event for a clone or zombie.
+pub(super) enum DuplicateEvent {
+    /// A message or a client request. Only zombies have a client.
+    Input(Box<Input>),
+    Wake,
+    DiskExecute,
+    DiskSynced,
+    ClientWake,
 }

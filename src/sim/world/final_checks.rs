@@ -14,17 +14,10 @@ use super::{World, liveness, sessions};
 use crate::host;
 use crate::hosts::Hosts;
 use crate::invariants::common_time::{self, NodeTimes};
-use crate::invariants::{hints_known, no_garbage, requests_end, zones_spread};
+use crate::invariants::{hints_known, requests_end, zones_spread};
 
 /// How long a node may have work in progress after the last response. Longer than any client's deadline.
 const REQUESTS_MAX: Duration = Duration::from_secs(60);
-
-/// The time limit for collecting all garbage: twice the longest pause between two GC rounds of a
-/// slot, plus the sweep interval.
-const GC_MAX: Duration = Duration::from_secs(480);
-
-/// How often the disks are scanned for garbage meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Checks the invariants that clients cannot observe, and stops at the first that is violated.
 pub(super) fn run(world: &mut World) {
@@ -49,23 +42,15 @@ pub(super) fn run(world: &mut World) {
     if cluster.is_ok() && cluster.hosts.iter().all(|host| host.process.is_some()) {
         cluster.checkers.report(common_time::check(&node_times(&cluster.hosts, cluster.queue.now())));
     }
-    // What GC removes from here on must not excuse anything that the clients have seen.
+    // Records that GC removes after this point must not excuse a bad read in the history.
     world.clients.workload.history().collected = Some(world.cluster.checkers.observer.collected());
     // A tombstone with a timestamp an hour ahead is kept for that long.
     if world.clients.workload.profile.awaits_gc_rounds && world.clients.workload.history().retries_are_exact {
-        await_gc(world);
+        liveness::await_gc(world);
     }
     if world.clients.workload.profile.ends_with_sessions && world.cluster.is_ok() {
         sessions::run(world);
     }
-}
-
-/// Waits until no disk has garbage.
-pub(super) fn await_gc(world: &mut World) {
-    world.cluster.checkers.has_awaited_gc = true;
-    liveness::poll(world, GC_MAX, LOOK_EVERY, |hosts, now| {
-        hosts.iter_mut().find_map(|host| no_garbage::check(host, now))
-    });
 }
 
 /// The simulated network has no connections, so this checks only that real ones would not be refused by mistake.

@@ -11,7 +11,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::Fault;
 use starling_protocol::node::Node;
 
-use super::scenario::FOREVER;
+use super::cluster::FOREVER;
 use super::{Event, World};
 use crate::options::Options;
 use crate::platform::TaskId;

@@ -15,7 +15,13 @@ use super::checkers::views;
 use super::cluster::Cluster;
 use crate::host;
 use crate::hosts::Hosts;
-use crate::invariants::views_agree;
+use crate::invariants::{no_garbage, views_agree};
+
+/// The time limit for a fault-free cluster to bootstrap and serve on all nodes.
+pub(super) const BOOTSTRAP_MAX: Duration = Duration::from_secs(30);
+
+/// The time limit for a healed node to start serving.
+pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 /// The time limit for ring changes after healing, including the pauses between retries.
 const RING_CHANGES_MAX: Duration = Duration::from_secs(240);
@@ -38,8 +44,15 @@ const SESSIONS_END_MAX: Duration = Duration::from_secs(5);
 /// After that, anti-entropy must send no records for this long. Longer than the slowest anti-entropy cycle.
 const IDLE_SPAN: Duration = Duration::from_secs(35);
 
+/// The time limit for collecting all garbage: twice the longest pause between two GC rounds of a
+/// slot, plus the sweep interval.
+const GC_MAX: Duration = Duration::from_secs(480);
+
+/// How often the disks are scanned for garbage meanwhile.
+const GC_CHECK_EVERY: Duration = Duration::from_secs(5);
+
 /// Repeats a check at an interval until it passes. Reports its violation if it still fails after `limit`.
-pub(super) fn poll(
+fn poll(
     world: &mut World,
     limit: Duration,
     interval: Duration,
@@ -167,6 +180,14 @@ pub(super) fn await_idle_anti_entropy(world: &mut World) {
         }
         return;
     }
+}
+
+/// Waits until no disk has garbage.
+pub(super) fn await_gc(world: &mut World) {
+    world.cluster.checkers.has_awaited_gc = true;
+    poll(world, GC_MAX, GC_CHECK_EVERY, |hosts, now| {
+        hosts.iter_mut().find_map(|host| no_garbage::check(host, now))
+    });
 }
 
 /// Checks that the replicas of all keys are equal. The clients compare only the keys of the main workload,

@@ -13,10 +13,9 @@ use starling_protocol::output::{Notice, Output};
 use starling_storage::op::MetaKey;
 
 use super::backups::Backups;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, FOREVER};
 use super::disk_faults::DiskFaults;
 use super::event_queue::Event;
-use super::scenario::FOREVER;
 use crate::host::{self, CopyState, Process};
 use crate::schedules::Trigger;
 use crate::trace::About;

@@ -9,8 +9,9 @@ use starling_check::invariants::{self, Invariant};
 use starling_core::time::Moment;
 
 use super::event_queue::Event;
+use super::liveness::{self, BOOTSTRAP_MAX, RECOVERY_MAX};
 use super::recorder::Recorder;
-use super::{BOOTSTRAP_MAX, RECOVERY_MAX, World, clock_faults, core_phase, final_checks, liveness, outage};
+use super::{World, clock_faults, core_phase, final_checks, outage};
 use crate::check_counts::{self, ObserverCounts};
 use crate::faults::FaultKind;
 use crate::options::Options;

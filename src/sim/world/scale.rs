@@ -10,9 +10,9 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::wire::client::{Health, Level};
 use starling_protocol::node::Node;
 
+use super::cluster::FOREVER;
 use super::event_queue::Event;
 use super::meter::Meter;
-use super::scenario::FOREVER;
 use super::{World, run};
 use crate::faults::{FaultKind, both_ways};
 use crate::hosts::Hosts;

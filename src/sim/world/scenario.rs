@@ -29,22 +29,19 @@ use starling_scenario::zones::Zones;
 use starling_scenario::{Outcome, Scenario, clients, run_on};
 use starling_storage::op::Stored;
 
+use super::cluster::FOREVER;
+use super::liveness::{BOOTSTRAP_MAX, RECOVERY_MAX};
 use super::recorder::Recorder;
-use super::{BOOTSTRAP_MAX, Event, RECOVERY_MAX, World, disk_faults};
+use super::schedule_runner::SLOWNESS;
+use super::{Event, World, disk_faults};
 use crate::faults::FaultKind;
 use crate::host;
 use crate::options::{Options, Recording};
 use crate::platform::Route;
 use crate::workload::Plan;
 
-/// The extra latency of a slow disk, in thousandths of its normal latency.
-const SLOWNESS: u64 = 100_000;
-
 /// A disk size that no scenario can fill.
 const UNLIMITED_BYTES: u64 = 1 << 50;
-
-/// The duration of a kill or pause: effectively for ever, until the scenario ends it.
-pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
 
 /// Runs a scenario on a simulated cluster, calling `say` with each line of the report as it is produced.
 ///

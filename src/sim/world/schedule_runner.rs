@@ -47,7 +47,7 @@ pub(super) const FAULT_SPAN_MAX: Duration = Duration::from_secs(120);
 const CLOG_DELAY: Duration = Duration::from_secs(3);
 
 /// The extra latency of a slow disk, in thousandths of its normal latency.
-const SLOWNESS: u64 = 100_000;
+pub(super) const SLOWNESS: u64 = 100_000;
 
 /// The schedule in progress, if any, and the faults that it has to undo.
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! The last act of some runs: a session store, whose values live for hours and whose nodes restart meanwhile.
+//! Some runs end with a session store workload: its values have a TTL of hours, and the nodes restart meanwhile.
 //!
 //! Hours of heartbeats would cost more than the rest of the run, so all wall clocks are set forward instead.
 
@@ -12,7 +12,8 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Level, Mutation, Request, Write};
 use starling_protocol::input::Input;
 
-use super::{RECOVERY_MAX, World, final_checks, liveness};
+use super::World;
+use super::liveness::{self, RECOVERY_MAX};
 
 const TTL: Duration = Duration::from_secs(2 * 3_600);
 
@@ -43,7 +44,7 @@ pub(super) fn run(world: &mut World) {
     put(world, &new);
     let copies = |world: &World| world.cluster.hosts.iter().filter_map(|host| host.disk.peek(&new)?).count();
     let before = copies(world);
-    final_checks::await_gc(world);
+    liveness::await_gc(world);
     if world.cluster.is_ok() && before > 0 && copies(world) == 0 {
         world.cluster.fail(Invariant::Expiry, "a session was removed hours before its expiry");
     }

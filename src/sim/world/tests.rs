@@ -10,6 +10,7 @@ use starling_core::ring::slot::Slot;
 use starling_storage::op::{CorruptionKind, DiskReply};
 
 use super::event_queue::FaultEnd;
+use super::liveness::{BOOTSTRAP_MAX, RECOVERY_MAX};
 use super::*;
 use crate::faults::{FaultKind, Swarm};
 use crate::host::CopyState;
@@ -196,7 +197,7 @@ fn recent_clone_exits_and_the_original_keeps_running() {
 #[ignore = "runs in .ci/full"]
 fn directory_of_an_abandoned_recovery_does_not_stop_the_recovered_node() {
     let recover = |world: &mut World| {
-        world.cluster.crash(0, scenario::FOREVER, "is killed");
+        world.cluster.crash(0, cluster::FOREVER, "is killed");
         world.cluster.lose_disk(0);
         world.start(0);
     };
