@@ -15,7 +15,7 @@
 //! a read that satisfies rule 1 for the successor also satisfies it for the value.
 //!
 //! Direct reads are checked like any other. With aimed faults, the simulator also checks this invariant on the disks,
-//! in `sim::world::quorum_check`.
+//! in `sim::world::parts::quorum_check`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

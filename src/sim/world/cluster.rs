@@ -1,5 +1,9 @@
 //! The simulated hardware, and the basic operations on it: crashing and pausing hosts, and replacing disks.
 
+pub(super) mod checkers;
+mod event_queue;
+mod output_checks;
+
 use std::time::Duration;
 
 use starling_check::history::LostDisk;
@@ -8,8 +12,8 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 
-use super::checkers::Checkers;
-use super::event_queue::{Event, EventQueue};
+use self::checkers::Checkers;
+pub(super) use self::event_queue::{DuplicateEvent, Event, EventQueue, FaultEnd};
 use crate::disk::{CrashOutcome, Disk};
 use crate::fault_filter::FaultFilter;
 use crate::faults::{FaultKind, Swarm};
@@ -20,65 +24,65 @@ use crate::report::Counts;
 use crate::trace::{About, Trace};
 
 /// The duration of a crash or pause that lasts until a driver ends it.
-pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
+pub(crate) const FOREVER: Duration = Duration::from_secs(1 << 40);
 
 /// How long a clean shutdown may take before the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The state that all parts of the [`World`](super::World) act on. The cluster never calls those parts, and
+/// The state that all parts of the simulation act on. The cluster never calls those parts, and
 /// never passes an input to a node.
-pub(super) struct Cluster {
-    pub(super) hosts: Hosts,
+pub(crate) struct Cluster {
+    pub(crate) hosts: Hosts,
     /// The replication factor at bootstrap.
-    pub(super) replicas: Replicas,
-    pub(super) network: Network,
-    pub(super) queue: EventQueue,
-    pub(super) rng: Rng,
-    pub(super) swarm: Swarm,
-    pub(super) fault_filter: FaultFilter,
-    pub(super) in_safety_phase: bool,
-    pub(super) trace: Trace,
-    pub(super) checkers: Checkers,
-    pub(super) counts: Counts,
+    pub(crate) replicas: Replicas,
+    pub(crate) network: Network,
+    pub(crate) queue: EventQueue,
+    pub(crate) rng: Rng,
+    pub(crate) swarm: Swarm,
+    pub(crate) fault_filter: FaultFilter,
+    pub(crate) in_safety_phase: bool,
+    pub(crate) trace: Trace,
+    pub(crate) checkers: Checkers,
+    pub(crate) counts: Counts,
     /// The time and host of each disk that was lost or replaced by a backup.
-    pub(super) lost_disks: Vec<LostDisk>,
+    pub(crate) lost_disks: Vec<LostDisk>,
     /// The total distance of the steps of all clocks.
-    pub(super) stepped_ms: u64,
+    pub(crate) stepped_ms: u64,
     #[cfg(feature = "planted-bugs")]
-    pub(super) planted: crate::planted::BugInjector,
+    pub(crate) planted: crate::planted::BugInjector,
 }
 
 impl Cluster {
-    pub(super) fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Moment {
         self.queue.now()
     }
 
     /// Records a line about the whole cluster in the trace.
-    pub(super) fn note(&mut self, text: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, text: impl FnOnce() -> String) {
         self.trace.line(self.queue.now(), About::All, text);
     }
 
     /// Adds an event to the trace hash.
-    pub(super) fn hash_event(&mut self, kind: u8, place: usize, number: u64) {
+    pub(crate) fn hash_event(&mut self, kind: u8, place: usize, number: u64) {
         self.trace.event(self.queue.now(), kind, place, number);
     }
 
     /// Whether no invariant has been violated so far.
-    pub(super) fn is_ok(&self) -> bool {
+    pub(crate) fn is_ok(&self) -> bool {
         self.checkers.violations.is_empty()
     }
 
     /// Reports a violation, which ends the run.
-    pub(super) fn fail(&mut self, invariant: Invariant, evidence: impl Into<String>) {
+    pub(crate) fn fail(&mut self, invariant: Invariant, evidence: impl Into<String>) {
         self.checkers.report([Violation::general(invariant, evidence)]);
     }
 
-    pub(super) fn report_malfunction(&mut self, index: usize, what: &str) {
+    pub(crate) fn report_malfunction(&mut self, index: usize, what: &str) {
         self.fail(Invariant::NoMalfunction, format!("the node on {} {what}", host::name(index)));
     }
 
     /// Numbers a fault, and returns false if the options exclude it.
-    pub(super) fn inject(&mut self, kind: FaultKind) -> bool {
+    pub(crate) fn inject(&mut self, kind: FaultKind) -> bool {
         let Some(number) = self.fault_filter.admit(kind) else { return false };
         self.hash_event(b'f', kind as usize, u64::from(number));
         self.trace.fault(Some(number));
@@ -87,22 +91,22 @@ impl Cluster {
     }
 
     /// A random time in this inclusive range of milliseconds.
-    pub(super) fn random_millis(&mut self, (least, most): (u64, u64)) -> Duration {
+    pub(crate) fn random_millis(&mut self, (least, most): (u64, u64)) -> Duration {
         Duration::from_millis(self.rng.between(least, most))
     }
 
     /// A random time in this inclusive range of microseconds.
-    pub(super) fn random_micros(&mut self, (least, most): (u64, u64)) -> Duration {
+    pub(crate) fn random_micros(&mut self, (least, most): (u64, u64)) -> Duration {
         Duration::from_micros(self.rng.between(least, most))
     }
 
     /// A random time for a host to stay down.
-    pub(super) fn down_time(&mut self) -> Duration {
+    pub(crate) fn down_time(&mut self) -> Duration {
         self.random_micros((10_000, (self.swarm.span_max.as_micros() as u64).max(10_000)))
     }
 
     /// Kills a host's process, if it has one, and restarts it after `down`.
-    pub(super) fn crash(&mut self, index: usize, down: Duration, how: &str) {
+    pub(crate) fn crash(&mut self, index: usize, down: Duration, how: &str) {
         let host = &mut self.hosts[index];
         if host.process.take().is_none() {
             return;
@@ -129,14 +133,14 @@ impl Cluster {
     }
 
     /// Like `crash`, with a random down time.
-    pub(super) fn crash_for_a_while(&mut self, index: usize, how: &str) {
+    pub(crate) fn crash_for_a_while(&mut self, index: usize, how: &str) {
         let down = self.down_time();
         self.crash(index, down, how);
     }
 
     /// Marks a process as shutting down, and schedules a kill in case that takes too long. Returns false if
     /// there is no process, or it is already shutting down.
-    pub(super) fn begin_shutdown(&mut self, index: usize, down: Duration) -> bool {
+    pub(crate) fn begin_shutdown(&mut self, index: usize, down: Duration) -> bool {
         let Host { process: Some(process), boot, .. } = &mut self.hosts[index] else { return false };
         if std::mem::replace(&mut process.is_stopping, true) {
             return false;
@@ -147,18 +151,18 @@ impl Cluster {
     }
 
     /// Closes a host's disk cleanly.
-    pub(super) fn close_disk(&mut self, index: usize) {
+    pub(crate) fn close_disk(&mut self, index: usize) {
         if let Err(error) = self.hosts[index].disk.shut(&mut self.rng) {
             self.report_malfunction(index, &format!("cannot close its disk: {error}"));
         }
     }
 
-    pub(super) fn is_paused(&self, index: usize) -> bool {
+    pub(crate) fn is_paused(&self, index: usize) -> bool {
         self.hosts[index].paused_until > self.now()
     }
 
     /// Suspends a host: its events are held back.
-    pub(super) fn pause(&mut self, host: usize, span: Duration) {
+    pub(crate) fn pause(&mut self, host: usize, span: Duration) {
         self.note(|| format!("{} is paused for {span:?}", host::name(host)));
         let until = (self.now() + span).max(self.hosts[host].paused_until);
         self.hosts[host].paused_until = until;
@@ -166,7 +170,7 @@ impl Cluster {
     }
 
     /// Ends a pause after `span` at the latest.
-    pub(super) fn resume_within(&mut self, host: usize, span: Duration) {
+    pub(crate) fn resume_within(&mut self, host: usize, span: Duration) {
         let at = self.now() + span;
         if self.hosts[host].paused_until > at {
             self.hosts[host].paused_until = at;
@@ -175,7 +179,7 @@ impl Cluster {
     }
 
     /// Heals these hosts and the links among them. Their clocks stay wrong.
-    pub(super) fn heal(&mut self, hosts: &[usize]) {
+    pub(crate) fn heal(&mut self, hosts: &[usize]) {
         self.network.heal_among(hosts);
         for &index in hosts {
             self.resume_within(index, Duration::from_secs(1));
@@ -193,13 +197,13 @@ impl Cluster {
 
     /// The lowest replication factor that the run may reach. Faults must not destroy more copies than that
     /// factor tolerates.
-    pub(super) fn fewest_replicas(&self) -> usize {
+    pub(crate) fn fewest_replicas(&self) -> usize {
         self.replicas.get().min(self.swarm.replicas_min.map_or(usize::MAX, usize::from))
     }
 
     /// Whether a host can safely lose its disk: there are enough other replicas, and none of them is missing
     /// data.
-    pub(super) fn may_lose_disk(&self, index: usize) -> bool {
+    pub(crate) fn may_lose_disk(&self, index: usize) -> bool {
         // If the ring changes, the other nodes must also still have their Paxos votes on it. If two of three
         // nodes lost their votes, neither could restore its own.
         let votes = |host: &Host| host.node().is_some_and(|node| !node.has_forgotten_votes());
@@ -214,12 +218,12 @@ impl Cluster {
     }
 
     /// Whether a host is down and can safely lose its disk.
-    pub(super) fn is_expendable(&self, index: usize) -> bool {
+    pub(crate) fn is_expendable(&self, index: usize) -> bool {
         self.hosts[index].process.is_none() && self.may_lose_disk(index)
     }
 
     /// Erases the disk of a stopped host. Its node has to be recovered.
-    pub(super) fn lose_disk(&mut self, index: usize) {
+    pub(crate) fn lose_disk(&mut self, index: usize) {
         self.note(|| format!("{} has lost its disk", host::name(index)));
         self.record_loss(index);
         self.replace_disk(index);
@@ -229,13 +233,13 @@ impl Cluster {
     }
 
     /// Tells the checkers that a host is about to lose its records.
-    pub(super) fn record_loss(&mut self, index: usize) {
+    pub(crate) fn record_loss(&mut self, index: usize) {
         let records = Some(self.checkers.observer.disk_lost(index));
         self.lost_disks.push(LostDisk { records, ..LostDisk::at(self.now(), index) });
     }
 
     /// Gives a stopped host an empty disk.
-    pub(super) fn replace_disk(&mut self, index: usize) {
+    pub(crate) fn replace_disk(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         let page_keys = host.disk.page_keys;
         host.disk = Disk::new(self.swarm.flush_per_mille, &mut self.rng);
@@ -246,7 +250,7 @@ impl Cluster {
     }
 
     /// Queues a wake-up for a node's next deadline, unless an earlier one is already queued.
-    pub(super) fn schedule_wake(&mut self, index: usize) {
+    pub(crate) fn schedule_wake(&mut self, index: usize) {
         let Host { process: Some(process), clock, boot, .. } = &mut self.hosts[index] else { return };
         let at = clock.when(process.node.next_deadline());
         if at < process.wakes_at {

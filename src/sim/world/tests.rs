@@ -5,13 +5,18 @@ use std::time::Duration;
 
 use starling_check::history::{Action, Ending, Operation};
 use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::NodeId;
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_protocol::input::Input;
 use starling_storage::op::{CorruptionKind, DiskReply};
 
-use super::event_queue::FaultEnd;
-use super::liveness::{BOOTSTRAP_MAX, RECOVERY_MAX};
-use super::*;
+use super::cluster::{Event, FOREVER, FaultEnd};
+use super::drivers::liveness::{BOOTSTRAP_MAX, RECOVERY_MAX};
+use super::drivers::{core_phase, run};
+use super::event_loop::World;
+use super::parts::disk_faults;
 use crate::faults::{FaultKind, Swarm};
 use crate::host::CopyState;
 use crate::network::{Network, NetworkConditions};
@@ -197,7 +202,7 @@ fn recent_clone_exits_and_the_original_keeps_running() {
 #[ignore = "runs in .ci/full"]
 fn directory_of_an_abandoned_recovery_does_not_stop_the_recovered_node() {
     let recover = |world: &mut World| {
-        world.cluster.crash(0, cluster::FOREVER, "is killed");
+        world.cluster.crash(0, FOREVER, "is killed");
         world.cluster.lose_disk(0);
         world.start(0);
     };
