@@ -23,24 +23,20 @@ fn fresh() -> Engine<MemoryStore> {
     Engine::recover(MemoryStore::default(), Scanner::new(LOG).finish()).unwrap()
 }
 
-fn update(engine: &mut Engine<MemoryStore>, key: &'static [u8], change: Change) -> (Lsn, Applied) {
+fn submit(engine: &mut Engine<MemoryStore>, request: DiskRequest) -> DiskReply {
     let mut replies = Vec::new();
-    let key = Bytes::from_static(key);
-    engine.submit(TICKET, DiskRequest::Update { slot: slot(1), key, change }, &mut replies).unwrap();
-    match replies.pop() {
-        Some(DiskReply::Applied { lsn, applied, .. }) => (lsn, applied),
-        other => panic!("{other:?}"),
-    }
+    engine.submit(TICKET, request, &mut replies).unwrap();
+    replies.pop().unwrap()
+}
+
+fn update(engine: &mut Engine<MemoryStore>, key: &'static [u8], change: Change) -> (Lsn, Applied) {
+    let reply = submit(engine, DiskRequest::Update { slot: slot(1), key: key.into(), change });
+    if let DiskReply::Applied { lsn, applied, .. } = reply { (lsn, applied) } else { panic!("{reply:?}") }
 }
 
 fn read(engine: &mut Engine<MemoryStore>, key: &'static [u8]) -> (Lsn, Stored) {
-    let mut replies = Vec::new();
-    let key = Bytes::from_static(key);
-    engine.submit(TICKET, DiskRequest::Read { slot: slot(1), key }, &mut replies).unwrap();
-    match replies.pop() {
-        Some(DiskReply::Read { lsn, stored, .. }) => (lsn, stored),
-        other => panic!("{other:?}"),
-    }
+    let reply = submit(engine, DiskRequest::Read { slot: slot(1), key: key.into() });
+    if let DiskReply::Read { lsn, stored, .. } = reply { (lsn, stored) } else { panic!("{reply:?}") }
 }
 
 fn sync(engine: &mut Engine<MemoryStore>) -> Vec<DiskReply> {
@@ -56,6 +52,11 @@ fn flush_batch(engine: &mut Engine<MemoryStore>) {
         flush_batch.write_to(engine.store_mut()).unwrap();
         engine.flushed(flush_batch);
     }
+}
+
+fn sync_and_flush(engine: &mut Engine<MemoryStore>) {
+    sync(engine);
+    flush_batch(engine);
 }
 
 fn merge(record: Record) -> Change {
@@ -85,8 +86,7 @@ fn read_returns_the_lsn_of_the_records_newest_entry() {
     update(&mut engine, b"k", put(1, Some(b"v")));
     update(&mut engine, b"another", put(2, Some(b"v")));
     assert_eq!(read(&mut engine, b"k"), (Lsn(1), Stored::Present(record(1, b"v"))));
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     assert_eq!(read(&mut engine, b"k"), (Lsn(0), Stored::Present(record(1, b"v"))));
 }
 
@@ -104,8 +104,7 @@ fn compare_matches_only_the_current_intact_record_in_memtable_cache_or_store() {
     engine.update(slot, key.clone(), &merge(held.clone())).unwrap();
     assert_eq!(compare(&mut engine, &held), (Lsn(1), vec![true]), "the answer has to wait for the log");
     assert_eq!(compare(&mut engine, &other), unequal);
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     engine.clear_cache();
     for place in ["store", "cache"] {
         assert_eq!(compare(&mut engine, &held), (Lsn(0), vec![true]), "{place}");
@@ -208,8 +207,7 @@ fn update_without_effect_is_not_logged() {
     assert_eq!(lsn, Lsn(1));
     assert!(matches!(applied, Applied::Adopted { changed: false, .. }));
     assert_eq!(engine.last(), Lsn(1));
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     assert_eq!(update(&mut engine, b"k", merge(record(1, b"v"))).0, Lsn(0));
 }
 
@@ -249,8 +247,7 @@ fn superseded_entries_count_as_unsynced_bytes_until_synced() {
 fn corrupt_record_is_reported_lost_and_not_overwritten() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     assert!(engine.store_mut().corrupt(slot(1), b"k"));
     assert_eq!(read(&mut engine, b"k"), (Lsn(0), Stored::Lost));
     assert_eq!(update(&mut engine, b"k", put(2, Some(b"w"))).1, Applied::Refused(Refusal::Lost));
@@ -290,12 +287,9 @@ fn remove_requires_the_certified_hash() {
 }
 
 fn drop_corrupt(engine: &mut Engine<MemoryStore>) -> (Lsn, u64) {
-    let mut replies = Vec::new();
-    engine.submit(TICKET, DiskRequest::DropCorrupt { slot: slot(1) }, &mut replies).unwrap();
-    match replies.pop() {
-        Some(DiskReply::CorruptDropped { lsn, dropped, .. }) => (lsn, dropped),
-        other => panic!("{other:?}"),
-    }
+    let reply = submit(engine, DiskRequest::DropCorrupt { slot: slot(1) });
+    let DiskReply::CorruptDropped { lsn, dropped, .. } = reply else { panic!("{reply:?}") };
+    (lsn, dropped)
 }
 
 /// Whether the slot's stored records match the slot checksum.
@@ -309,8 +303,7 @@ fn only_corrupt_records_are_dropped() {
     let (_, applied) = update(&mut engine, b"a", put(1, Some(b"v")));
     let Applied::Changed { record: whole, .. } = applied else { panic!("{applied:?}") };
     update(&mut engine, b"b", put(2, Some(b"w")));
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     assert!(is_right(&engine));
     assert!(engine.store_mut().corrupt(slot(1), b"b"));
     assert_eq!(read(&mut engine, b"b").1, Stored::Lost);
@@ -322,8 +315,7 @@ fn only_corrupt_records_are_dropped() {
     let left = SlotSum::default().with(whole.hash(b"a"));
     assert_eq!(engine.sums().get(slot(1)), left);
     assert_eq!(drop_corrupt(&mut engine), (Lsn(4), 0), "doing it again changes nothing");
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     assert!(is_right(&engine));
     assert_eq!(sums_of(engine.store(), slot(1), slot(1)).unwrap().get(slot(1)), left);
 }
@@ -333,8 +325,7 @@ fn repair_corrects_the_checksum_of_a_slot_with_a_missing_record() {
     let mut engine = fresh();
     update(&mut engine, b"a", put(1, Some(b"v")));
     update(&mut engine, b"b", put(2, Some(b"w")));
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     let (first, through) = (Bytes::from_static(b"a"), engine.flushed_through());
     let gone = Replacement::new(slot(1), first, None);
     engine.store_mut().replace(&[gone], through).unwrap();
@@ -344,8 +335,7 @@ fn repair_corrects_the_checksum_of_a_slot_with_a_missing_record() {
     assert!(!is_right(&engine));
     drop_corrupt(&mut engine);
     assert!(is_right(&engine));
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     assert!(is_right(&engine));
     assert!(matches!(read(&mut engine, b"a").1, Stored::Present(_)));
 }
@@ -395,8 +385,7 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
         } else {
             doubtful += 1;
             drop_corrupt(&mut again);
-            sync(&mut again);
-            flush_batch(&mut again);
+            sync_and_flush(&mut again);
             assert!(is_right(&again));
         }
         if kept == logged.len() {
@@ -413,8 +402,7 @@ fn cache_serves_reads_until_corrupt_records_are_dropped() {
     let mut engine = fresh();
     engine.set_memory(1 << 20);
     update(&mut engine, b"k", put(1, Some(b"v")));
-    sync(&mut engine);
-    flush_batch(&mut engine);
+    sync_and_flush(&mut engine);
     let lost = Replacement::new(slot(1), Bytes::from_static(b"k"), None);
     engine.store_mut().replace(&[lost], Lsn(1)).unwrap();
     assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
