@@ -35,10 +35,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a failing node waits for its failure marker to be written.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Interval between attempts to get the lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The kind of a disk failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// A read, write or sync failed.

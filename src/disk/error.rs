@@ -18,7 +18,6 @@ const RECOVERY_ADVICE: &str = "Treat it as a lost disk: start the node with --re
 /// Why a data directory cannot be used. Its log was not changed, unless the message says that a write failed.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// The path is not a directory.
     #[error("{} is not a directory", .0.display())]
     NotADirectory(PathBuf),
     /// The directory contains files that do not belong to a node.
@@ -32,10 +31,8 @@ pub enum OpenError {
         /// A few of those files.
         others: String,
     },
-    /// Another process is using the directory.
     #[error("the data directory {} is in use by another process", .0.display())]
     InUse(PathBuf),
-    /// The directory has an unsupported format version.
     #[error(
         "the data directory {} has format {found}, which this binary cannot open (it writes format {FORMAT}). \
          Nothing was changed. Use the version of starling that wrote it",
@@ -48,7 +45,6 @@ pub enum OpenError {
     /// The `format` or `current` file is corrupt.
     #[error("the data directory can no longer be trusted: the file {} is corrupt. {RECOVERY_ADVICE}", .0.display())]
     CorruptFile(PathBuf),
-    /// The store failed.
     #[error("cannot open the store in the data directory: {0}. {RECOVERY_ADVICE}")]
     Store(#[from] StoreError),
     /// The disk or its file system reported an error.
@@ -58,12 +54,7 @@ pub enum OpenError {
          under the same name",
         path.display()
     )]
-    DiskFault {
-        /// The operation that failed.
-        doing: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    DiskFault { doing: &'static str, path: PathBuf, source: io::Error },
     /// The store is corrupt, and there is not enough space to salvage it.
     #[error(
         "the store {} is corrupt. Salvaging it needs up to {needed} bytes of free disk space, but only \
@@ -102,7 +93,6 @@ pub enum OpenError {
          effect there, so a power cut could destroy stored data. Link the node into an executable"
     )]
     NotDurable,
-    /// There is no free space left.
     #[error(
         "there is no space left on the disk of {}, or it is out of inodes (see `df` and `df -i`). The data \
          is intact; free some space and restart the node",
@@ -111,12 +101,7 @@ pub enum OpenError {
     NoSpace(PathBuf),
     /// Any other OS error.
     #[error("cannot {doing} {}: {source}", path.display())]
-    Io {
-        /// The operation that failed.
-        doing: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { doing: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl OpenError {

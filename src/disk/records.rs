@@ -177,8 +177,8 @@ impl SledStore {
         self.headers.due(query).map(|(page, version)| (LoadedSlot::Due(page), version))
     }
 
-    /// Reads one key, unless its slot is in use, or the wanted body is large or not in the page cache. The header should be
-    /// in memory.
+    /// Reads one key, unless its slot is in use, or the wanted body is large or not in the page cache.
+    /// The header should be in memory.
     pub(crate) fn load_if_cached(&self, slot: Slot, key: &[u8], wanted: Wanted) -> Option<Loaded> {
         let entry = self.headers.try_get(slot, key)?;
         match (entry.as_ref().map(Entry::header), wanted) {

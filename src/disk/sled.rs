@@ -57,7 +57,6 @@ const LOCK_ERROR_TEXT: &str = "could not acquire lock";
 /// How long to wait for sled's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval between attempts to get sled's lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Decides whether a key and a decompressed value are a valid block.
@@ -200,7 +199,6 @@ impl Database {
         Ok(())
     }
 
-    /// Reads a metadata key.
     pub(super) fn metadata(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.call(|db| Ok(db.get(key)?.map(Bytes::from_owner)))
     }

@@ -141,7 +141,7 @@ impl Disk {
         if !must_replay {
             opened.store.index.mark_complete();
             engine.mark_verified(Slot::all());
-            // This finds that all slots are empty, so that no request has to.
+            // Loading one slot marks all slots as empty, which saves the first requests a read.
             opened.store.load_slot(Slot::default())?;
         }
         let idle = options.checkpoint_interval.min(QUIET_SPAN);

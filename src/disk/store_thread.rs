@@ -24,7 +24,6 @@ use super::records::SledStore;
 use super::records::usage::{StoreSize, Usage};
 use super::worker::{Reporter, Worker};
 
-/// A job for the store thread.
 pub(super) enum StoreJob {
     /// Write a flush batch to the store.
     FlushBatch(FlushBatch),

@@ -8,9 +8,9 @@
 //! 1. [`submit`](Engine::submit) executes a request immediately and replies *applied*.
 //! 2. [`take_group`](Engine::take_group) returns the next group to write and sync, one at a time. Then
 //!    [`synced`](Engine::synced) replies *durable*. A failed sync is never retried; the node stops.
-//! 3. When the memtable is [large enough](Engine::unflushed_bytes), flush it. [`take_flush_batch`](Engine::take_flush_batch)
-//!    returns the next batch for the store, one at a time and from synced entries only. Call
-//!    [`flushed`](Engine::flushed) once it is written.
+//! 3. When the memtable is [large enough](Engine::unflushed_bytes), flush it.
+//!    [`take_flush_batch`](Engine::take_flush_batch) returns the next batch for the store, one at a time and
+//!    from synced entries only. Call [`flushed`](Engine::flushed) once it is written.
 //! 4. Submit `DropCorrupt` only while no batch is in flight.
 //! 5. Periodically, with no batch in flight, call `Store::replace(&[], engine.flushed_through())`,
 //!    `Store::checkpoint` and then [`checkpoint`](Engine::checkpoint). Once that entry is synced, segments

@@ -10,7 +10,6 @@ use super::store::{Replacement, Store, StoreError};
 /// records, ordered by slot and key. It then writes the key index entries in key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlushBatch {
-    /// The records to replace in the store.
     pub records: Vec<Replacement>,
     pub states: Vec<(Bytes, IndexState)>,
     /// How many of the memtable's pending index updates this batch completes: `states`, and the removals among them.

@@ -71,7 +71,6 @@ pub struct SegmentName {
     pub generation: u64,
 }
 
-/// A log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
     /// Sets a key's record. The new hash is part of the value.
@@ -103,7 +102,6 @@ pub enum Entry {
 pub struct Checkpoint {
     /// The low-water mark: everything up to this LSN is durable in the store, and replay starts after it.
     pub low_water: Lsn,
-    /// All metadata.
     pub meta: Vec<(MetaKey, Bytes)>,
     /// The count and sum of every non-empty slot, in order.
     pub sums: Vec<(Slot, SlotSum)>,
@@ -182,7 +180,6 @@ impl Group {
         (HEADER + self.bytes.len() + self.large_bytes).next_multiple_of(ALIGNMENT)
     }
 
-    /// Whether the group has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -247,45 +244,25 @@ pub enum Untrusted {
     /// Entries are missing or duplicated.
     #[error("the log is out of sequence in segment {generation}: expected entry {expected}, found {found}",
         found = found.0, expected = expected.0)]
-    Hole {
-        /// The segment in which the gap was found.
-        generation: u64,
-        expected: Lsn,
-        found: Lsn,
-    },
+    Hole { generation: u64, expected: Lsn, found: Lsn },
     /// A group has a valid checksum but malformed contents, or an unknown version.
     #[error("the log has data in an unknown format in segment {generation} at byte {offset}")]
     Unreadable { generation: u64, offset: u64 },
     /// The store contains entries from beyond the end of the log.
     #[error("the log ends at entry {end}, but the store has been flushed up to entry {flushed}",
         end = end.0, flushed = flushed.0)]
-    LogBehindStore {
-        /// The last entry of the log.
-        end: Lsn,
-        /// How far the store has been flushed.
-        flushed: Lsn,
-    },
+    LogBehindStore { end: Lsn, flushed: Lsn },
     /// The store is missing entries that a checkpoint recorded as durable in it.
     #[error("the store has been flushed only up to entry {flushed}, but a checkpoint recorded a flush up to \
              entry {low_water}",
         flushed = flushed.0, low_water = low_water.0)]
-    StoreBehindCheckpoint {
-        /// How far the store has been flushed.
-        flushed: Lsn,
-        /// The checkpoint's low-water mark.
-        low_water: Lsn,
-    },
+    StoreBehindCheckpoint { flushed: Lsn, low_water: Lsn },
     /// The replay did not find the entries that the scan had found.
     #[error("the log was corrupt after entry {after} when it was read a second time", after = after.0)]
     Changed { after: Lsn },
     /// The oldest segments are missing.
     #[error("the log begins at entry {first}, but entry {needed} is still needed", first = first.0, needed = needed.0)]
-    Beheaded {
-        /// The first entry present.
-        first: Lsn,
-        /// The first entry that replay needs.
-        needed: Lsn,
-    },
+    Beheaded { first: Lsn, needed: Lsn },
 }
 
 /// How the log ends. Both are possible after a crash.

@@ -119,7 +119,6 @@ impl Memtable {
         self.flush_end
     }
 
-    /// Whether a flush is in progress.
     pub(super) fn is_flushing(&self) -> bool {
         self.flush_end.is_some()
     }

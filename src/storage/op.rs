@@ -39,7 +39,6 @@ pub enum MetaKey {
     Bootstrap,
     /// The stored entry of one member.
     Member(NodeId),
-    /// The address of a seed.
     Seed(SocketAddr),
     /// A slot's tombstone GC epochs; see [`GcState`](starling_core::wire::gc::GcState).
     #[serde(rename = "Reaping")]
@@ -105,12 +104,7 @@ pub enum DiskRequest {
     /// Queries the change history.
     History(HistoryQuery),
     /// Reads the stored hash of a key's record. Its values are read only if `with_record` is set.
-    ReadHash {
-        slot: Slot,
-        key: Bytes,
-        /// Whether to return the record as well.
-        with_record: bool,
-    },
+    ReadHash { slot: Slot, key: Bytes, with_record: bool },
     /// Reads several keys in the given order.
     ReadMany {
         keys: Vec<Bytes>,
@@ -192,7 +186,6 @@ impl DiskRequest {
 /// without allocating.
 pub type PerKey<T> = SmallVec<[T; 1]>;
 
-/// The kind of corruption found in a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CorruptionKind {
     /// A record fails its checksum or cannot be decoded.
@@ -317,9 +310,7 @@ pub enum DiskReply {
     /// Reply to `Sums`.
     Sums {
         ticket: Ticket,
-        /// The first slot requested.
         first: Slot,
-        /// The last slot requested.
         last: Slot,
         /// The non-empty slots in order. The checksum is `None` if the slot is marked as corrupt.
         sums: Vec<(Slot, Option<SlotSum>)>,

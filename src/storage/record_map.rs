@@ -16,7 +16,6 @@ use starling_core::ring::slot::Slot;
 use super::encoded::Encoded;
 use super::slot_map::SlotMap;
 
-/// The size of a CPU cache line.
 const CACHE_LINE_BYTES: usize = 64;
 
 /// How much of a record to prefetch. The hardware prefetcher streams the rest.

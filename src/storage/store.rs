@@ -153,7 +153,6 @@ pub struct MemoryStore {
     /// The previous value and previous `through` for each replacement since the last checkpoint, oldest
     /// first.
     undo: Vec<(Replacement, Lsn)>,
-    /// The undo log of the index.
     index_undo: Vec<(Bytes, Option<IndexState>)>,
 }
 

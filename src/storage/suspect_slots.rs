@@ -65,7 +65,6 @@ impl SuspectSlots {
         Ok(corruption.is_some())
     }
 
-    /// Adds to the count of corrupt records.
     pub fn count_corrupt(&mut self, records: u64) {
         self.corrupt += records;
     }

@@ -57,7 +57,8 @@ impl FreeSpace {
         };
         self.free_bytes = space.bytes;
         self.free_inodes = space.inodes;
-        // Otherwise the last flush would end far below the floor, and deletes would have to make up for that first.
+        // Reserve space for the memtable. Otherwise its flush would take the free space far below the floor, and
+        // deletes would have to free that much more before writes resume.
         let promised_bytes = MEMTABLE_SPACE_FACTOR * memtable_bytes.min(DEFERRED_BYTES_MIN);
         let (free_bytes, floor_bytes) =
             (self.free_bytes.saturating_sub(promised_bytes), options.free_space_floor);
@@ -100,7 +101,6 @@ impl FreeSpace {
         }
     }
 
-    /// Free space in bytes.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes
     }

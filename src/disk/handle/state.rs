@@ -63,7 +63,7 @@ pub struct Disk {
     pub(crate) store_busy_since: Option<Instant>,
     /// When the idle store thread will report [`StoreReport::Idle`], unless it gets a job first.
     pub(crate) store_sleeps_until: Option<Instant>,
-    /// Until then, the store thread gets only urgent jobs.
+    /// Until this time, the store thread gets only urgent jobs.
     pub(crate) store_rests_until: Instant,
     pub(crate) checkpoints: CheckpointSchedule,
     pub(crate) scrub: Scrub,

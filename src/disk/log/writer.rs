@@ -17,7 +17,6 @@ const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
 /// An idle log is synced this often, which shows whether the disk has hung or recovered.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A job for the log writer.
 pub(crate) enum WriterJob {
     /// Write and sync a group.
     Write(Group),

@@ -79,7 +79,7 @@ impl BlockSummary {
         self.fingerprints.iter().filter(|fingerprint| **fingerprint != DEAD).count()
     }
 
-    /// Selects the live ones among this block's entries.
+    /// Selects this block's live entries.
     fn live<T>(&self, entries: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
         entries
             .into_iter()

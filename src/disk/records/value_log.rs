@@ -62,7 +62,7 @@ impl Location {
 pub(crate) struct ValueLog {
     folder: PathBuf,
     segment_bytes: u64,
-    /// A direct-mapped cache: each segment can be only at the index given by its number.
+    /// A direct-mapped cache: a segment's number determines its index.
     open_files: Vec<Mutex<Option<OpenSegment>>>,
     writer: Mutex<Writer>,
 }
@@ -161,7 +161,6 @@ impl ValueLog {
         Ok(Location { segment: writer.newest, offset: offset as u32, length: bytes as u32 })
     }
 
-    /// The length of each segment.
     pub(crate) fn lengths(&self) -> BTreeMap<Segment, u64> {
         lock(&self.writer).lengths.clone()
     }

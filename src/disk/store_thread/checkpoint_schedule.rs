@@ -21,7 +21,7 @@ const REPLAY_ENTRIES_MAX: u64 = 1_000_000;
 /// The checkpoint interval on a nearly full disk, where deletes must free their space quickly.
 pub(crate) const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
-/// The state of the disk, as far as checkpoints depend on it.
+/// The parts of the disk's state that decide whether a checkpoint is due.
 #[derive(Default)]
 pub(crate) struct DiskState {
     /// Whether anything has changed since the last checkpoint.
@@ -40,7 +40,7 @@ pub(crate) struct DiskState {
 pub(crate) struct CheckpointSchedule {
     /// The bytes of log that the last checkpoint does not cover.
     pub(crate) logged_bytes: u64,
-    /// How many of them had been logged when the latest flush began.
+    /// The value of `logged_bytes` when the latest flush began.
     pub(crate) flushed_bytes: u64,
     /// When a record was last read or written.
     pub(crate) used_at: Instant,

@@ -91,8 +91,8 @@ pub(crate) fn run(world: &mut World) {
 
 /// Runs until the clients have finished. Returns the keys that lost their majority in the core meanwhile, and when.
 ///
-/// That happens if a ring change advances, and a key's new majority needs a node that responds but is slow. It is
-/// no excuse that a key needs an unreachable node, because the change must then wait.
+/// That happens if a ring change advances, and a key's new majority needs a node that responds but is slow. A key
+/// that needs an unreachable node is not exempt, because the ring change must then wait.
 fn run_and_follow_the_ring(world: &mut World, core: &[usize], keys: &[Bytes]) -> BTreeMap<Bytes, Moment> {
     let version = |world: &World| newest_view(&world.cluster.hosts, core).map(RingView::version);
     let deadline = world.cluster.now() + CORE_PHASE_MAX;

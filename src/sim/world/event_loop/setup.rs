@@ -66,7 +66,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         profile.think_max *= 2;
     }
     let steps = swarm.kinds.contains(&FaultKind::Step);
-    // The one wrong clock is an exception only if the others agree closely.
+    // A single wrong clock is outvoted only if the other clocks agree closely.
     let allowed_ms = if steps
         || [FaultKind::WrongClock, FaultKind::VmPause].iter().any(|kind| swarm.kinds.contains(kind))
     {

@@ -32,11 +32,10 @@ const FIVE_REPLICAS_PER_MILLE: u32 = 100;
 /// How long a schedule waits for a trigger.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long it waits for the next stage of a ring change. The schedule's own partition may hold that stage
-/// up.
+/// The timeout for the next stage of a ring change, which the schedule's own partition may delay.
 const RING_TRIGGER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long it waits for tombstone GC or a rebuild.
+/// The timeout for tombstone GC or a rebuild.
 const LONG_TRIGGER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A crash or pause caused by a schedule ends after this time, even if the schedule never ends it.
