@@ -13,6 +13,7 @@
 
 mod agreement;
 mod capacity;
+mod env;
 mod joiner;
 mod leader;
 mod manager;
@@ -21,8 +22,9 @@ mod planted;
 mod progress;
 mod synchronisation;
 
-pub use agreement::{Agreement, Effect, PersistToken, SavedRing};
-pub use leader::{ChangeLeader, LeaderEnv};
-pub use manager::{RingEnv, RingManager};
+pub use agreement::{Agreement, SavedRing};
+pub use env::{Effect, LeaderEnv, PersistToken, RingEnv};
+pub use leader::ChangeLeader;
+pub use manager::RingManager;
 pub use progress::ProgressReport;
 pub use synchronisation::Synchronisation;

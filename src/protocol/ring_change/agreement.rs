@@ -16,8 +16,9 @@ use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::ring::{GenerationDigest, RingMessage};
-
 use starling_storage::op::{MetaEntry, MetaKey};
+
+use super::env::{Effect, PersistToken};
 
 /// How often a node gossips its latest version number, so that a node that missed a version soon finds out.
 const GOSSIP_PERIOD: Duration = Duration::from_secs(1);
@@ -27,37 +28,6 @@ const VERSIONS_KEPT: u64 = 64;
 
 /// The maximum number of versions per message.
 const VERSIONS_PER_MESSAGE: usize = 16;
-
-/// Identifies one [`Effect::Persist`] until it is durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PersistToken(pub u64);
-
-/// An action that the caller has to take.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// Send a message; it may be lost.
-    Send {
-        /// The receiver.
-        to: NodeId,
-        message: RingMessage,
-    },
-    /// Write these metadata entries atomically (`None` removes a key), then call [`Agreement::persisted`].
-    Persist {
-        /// Passed back to [`Agreement::persisted`].
-        token: PersistToken,
-        /// Keys and their new values.
-        entries: Vec<MetaEntry>,
-    },
-    /// This version is now durable and in effect on this node.
-    Adopted(VersionedRing),
-    /// This node has durably recovered the Paxos state that it lost with its disk, and can vote again. It now
-    /// also knows that, before the loss, it took part in no ring version newer than its current version.
-    VoteRestored,
-    /// Log a warning for the operator.
-    Warn(String),
-    /// This node cannot join, because this member already has its name. The process must exit.
-    NameTaken(NodeId),
-}
 
 /// One node's part in choosing and distributing ring versions.
 ///

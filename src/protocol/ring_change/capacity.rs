@@ -11,7 +11,7 @@ use starling_core::ring::placement::Ring;
 use starling_core::ring::slot::SLOTS;
 use starling_core::time::Moment;
 
-use super::leader::LeaderEnv;
+use super::env::LeaderEnv;
 
 /// How long a refusal stands. Each check computes a placement, which is slow in a large cluster.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use starling_core::ring::version::VersionedRing;
 use starling_core::time::Moment;
 use starling_core::wire::ring::{RingMessage, RingWait};
 
-use super::{Effect, RingEnv};
+use super::env::{Effect, RingEnv};
 use crate::membership::Membership;
 
 /// How often a node outside the ring asks to join, or polls for newer ring versions.

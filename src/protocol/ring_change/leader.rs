@@ -9,13 +9,12 @@ use std::time::Duration;
 use starling_core::id::NodeId;
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::edit::{self, RingEdit};
-use starling_core::ring::member::RingMember;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing, enough_replicas};
-use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::ring::{RingMessage, RingWait};
 
 use super::capacity::CapacityCheck;
+use super::env::LeaderEnv;
 use super::progress::{ProgressReport, blocking_replica, changed_sets, has_majority};
 
 /// How often the leader polls the other nodes for their progress.
@@ -47,25 +46,6 @@ const STRAGGLERS_MAX: Duration = Duration::from_secs(10);
 /// any records of slots that a node does not store, and the next attempt continues from what is left.
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(60);
-
-/// The leader's view of the cluster.
-pub struct LeaderEnv<'a> {
-    /// The current monotonic time.
-    pub now: Moment,
-    pub own: NodeId,
-    /// The ring version in effect.
-    pub ring: &'a VersionedRing,
-    /// The placement under that version.
-    pub view: &'a RingView,
-    /// This node's disk.
-    pub disk: DiskSpace,
-    /// Whether this node can reach another one.
-    pub is_reachable: &'a dyn Fn(NodeId) -> bool,
-    /// Whether a node is believed to be down.
-    pub is_gone: &'a dyn Fn(NodeId) -> bool,
-    /// Looks up the placement data of a node that wants to join; `None` if it may not join.
-    pub newcomer: &'a dyn Fn(NodeId) -> Option<RingMember>,
-}
 
 /// Starts ring changes for joining nodes and operators, and drives each change to completion.
 ///
@@ -397,6 +377,7 @@ mod tests {
     use starling_core::id::ClusterId;
     use starling_core::ring::replicas::Replicas;
     use starling_core::ring::version::RingMembers;
+    use starling_core::ring::view::RingView;
 
     use super::*;
 

@@ -14,23 +14,12 @@ use starling_core::wire::ring::{GenerationDigest, RingMessage, RingWait};
 use starling_core::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::agreement::Agreement;
+use super::agreement::{Agreement, SavedRing};
+use super::env::{Effect, LeaderEnv, PersistToken, RingEnv};
 use super::joiner::{Joiner, namesake};
-use super::leader::{ChangeLeader, LeaderEnv};
-use super::{Effect, PersistToken, ProgressReport, SavedRing};
+use super::leader::ChangeLeader;
+use super::progress::ProgressReport;
 use crate::membership::Membership;
-
-/// The node state that ring changes read while handling one input.
-pub struct RingEnv<'a> {
-    /// The current monotonic time.
-    pub now: Moment,
-    /// The members and their health.
-    pub membership: &'a Membership,
-    /// Whether this node may vote and propose; see
-    /// [`Node::is_ring_confirmed`](crate::node::Node::is_ring_confirmed).
-    pub is_confirmed: bool,
-    pub disk: DiskSpace,
-}
 
 /// Owns the ring version in effect on a node, and everything that leads to the next one. It does no I/O; the
 /// caller executes its [`Effect`]s.

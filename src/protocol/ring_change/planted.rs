@@ -7,8 +7,7 @@ use starling_core::ring::view::RingView;
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::ring::RingMessage;
 
-use super::agreement::Effect;
-use super::leader::LeaderEnv;
+use super::env::{Effect, LeaderEnv};
 
 /// Votes on a version that has already been chosen, as if this node had never voted on it.
 pub(super) fn revote(to: NodeId, version: RingVersion, request: Request<VersionedRing>) -> Effect {
