@@ -25,6 +25,7 @@
 //! down for a month, the tombstones in its slots stay for a month. Expired values do not: see `backlog`.
 
 mod backlog;
+mod env;
 mod participant;
 mod reader;
 mod round;
@@ -36,21 +37,21 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-use starling_core::causality::{Applied, Change, Compact, Record, START_ERROR_MAX, VersionVector};
+use starling_core::causality::{Applied, Change, Compact, Record, START_ERROR_MAX};
 use starling_core::config::{CLOCK_SKEW_MAX, GcConfig};
-use starling_core::id::{Actor, GcEpoch, NodeId};
+use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
-use starling_core::time::{Moment, WallTime};
+use starling_core::time::Moment;
 use starling_core::wire::gc::{GcCause, GcMessage, GcState, GcWait, Obstacle};
 
 use self::backlog::Backlog;
+pub use self::env::{Effect, GcEnv};
 use self::participant::RoundParticipant;
+use self::reader::READ_BYTES;
 use self::round::{Round, Step};
 use self::sweep::Sweep;
 use crate::peers::Peers;
-use crate::slots::gc::GcTable;
 use starling_storage::op::{DiskReply, DiskRequest};
 
 /// The maximum [weight](Round::weight) of all concurrent rounds, which bounds how long they can occupy the node.
@@ -69,60 +70,6 @@ const PAUSE_WHEN_UNEQUAL: Duration = Duration::from_millis(50);
 
 /// The delay before checking an unreachable replica, or an overdrawn repair budget, again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
-
-/// Soft limit on the record bytes per disk request.
-const READ_BYTES: u64 = 1 << 20;
-
-/// The node state that tombstone GC can use while handling one input.
-pub struct GcEnv<'a> {
-    /// The monotonic time.
-    pub now: Moment,
-    /// The time that operation ids are compared with.
-    pub node_time: WallTime,
-    /// Whether `node_time` is known, rather than just the local clock.
-    pub knows_time: bool,
-    pub own: NodeId,
-    /// The replicas of every slot.
-    pub view: &'a RingView,
-    /// The GC epochs of this node's slots.
-    pub epochs: &'a mut GcTable,
-    /// The other members.
-    pub peers: &'a dyn Peers,
-    /// The actor under which this node issues dots. Compaction must keep its context entries.
-    pub writing: Actor,
-    /// When the repair budget allows the next round.
-    pub available_at: Moment,
-    /// Returns the reason why this node cannot take part in a round for a slot right now, if any.
-    pub obstacle: &'a dyn Fn(Slot) -> Option<Obstacle>,
-    /// Effects are appended here.
-    pub out: &'a mut Vec<Effect>,
-}
-
-impl GcEnv<'_> {
-    /// See [`Peers::expired_by`].
-    fn expired_by(&self, slot: Slot) -> WallTime {
-        self.peers.expired_by(&self.view.slot(slot), (self.own, self.knows_time.then_some(self.node_time)))
-    }
-}
-
-/// An action that the node executes on behalf of tombstone GC.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// Send a message.
-    Send { to: NodeId, message: GcMessage },
-    /// Send a request to the local disk.
-    Disk {
-        /// Returned with the reply.
-        token: u64,
-        request: DiskRequest,
-    },
-    /// Delete the key's values that the context covers, because they have expired.
-    Delete { key: Bytes, context: VersionVector },
-    /// Read the register from a majority, which completes an abandoned ballot and adds any late increments.
-    Settle { key: Bytes },
-    /// Ping a replica, to learn its node time.
-    AskTime(NodeId),
-}
 
 /// Counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,9 +15,9 @@ use starling_core::causality::{Record, START_ERROR_MAX};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
 
+use super::env::{Effect, GcEnv};
 use super::reader::SlotReader;
 use super::round::{scan_interval, time_until_aged, time_until_old_enough};
-use super::{Effect, GcEnv};
 use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Keys per page, which limits how many deletes start at once.

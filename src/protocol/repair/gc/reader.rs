@@ -7,8 +7,10 @@ use starling_core::causality::START_ERROR_MAX;
 use starling_core::ring::slot::Slot;
 use starling_core::time::WallTime;
 
-use super::READ_BYTES;
 use starling_storage::op::{DiskRequest, DueQuery, Page, Stored};
+
+/// Soft limit on the record bytes per disk request.
+pub(super) const READ_BYTES: u64 = 1 << 20;
 
 /// The position in a slot.
 #[derive(Debug)]

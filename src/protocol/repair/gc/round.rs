@@ -11,8 +11,8 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::gc::{CertifiedKey, GcCause, GcMessage, Obstacle};
 
-use super::reader::SlotReader;
-use super::{Effect, GcEnv, READ_BYTES};
+use super::env::{Effect, GcEnv};
+use super::reader::{READ_BYTES, SlotReader};
 use starling_storage::op::{DiskRequest, DuePage, Stored};
 
 /// Keys per round, and per page of the slot.

@@ -7,17 +7,20 @@ mod slow_scans;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use starling_core::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, PutKind, RecordAge};
+use bytes::Bytes;
+use starling_core::causality::{
+    Dot, OPERATION_LIFETIME, OperationId, Put, PutKind, RecordAge, VersionVector,
+};
 use starling_core::consensus::Ballot;
-use starling_core::id::{ClusterId, Lsn};
+use starling_core::id::{Actor, ClusterId, Lsn};
 use starling_core::ring::entry::Entry;
 use starling_core::ring::replicas::Replicas;
-use starling_core::time::Timestamp;
+use starling_core::time::{Now, Timestamp, WallTime};
 
 use super::*;
 use crate::membership::testing::active_entry;
 use crate::membership::{NodeTime, ReportedTime, TimeSource};
-use starling_core::time::Now;
+use crate::slots::gc::GcTable;
 use starling_storage::engine::Engine;
 use starling_storage::log::{LogId, Scanner};
 use starling_storage::op::{DiskRequest, Stored, Ticket};
