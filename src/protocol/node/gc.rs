@@ -15,14 +15,10 @@ use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
 use crate::output::{Notice, Output};
 use crate::repair::budget::LISTED_PER_KEY;
-use crate::repair::gc::{Collector, Effect, GcEnv};
+use crate::repair::gc::{self, Collector, Effect, GcEnv};
 use crate::replication::env::{DrivenGcRounds, Origin};
 use crate::replication::operation::Event;
-use crate::slots::table::SlotStatus;
 use starling_storage::op::{DiskReply, Stored};
-
-/// The maximum number of hint holders that this node names as the reason when it declines a GC round.
-const HOLDERS_NAMED_MAX: usize = 8;
 
 /// The timeout of the requests that tombstone GC makes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,24 +110,8 @@ impl Node {
         let Some(view) = &self.view else { return };
         let mut effects = Vec::new();
         let available_at = self.antientropy.budget_mut().available_for_gc_at(now.monotonic);
-        let (hint_holders, slots) = (&self.handoff.holders, self.recovery.slots());
+        let (holders, slots) = (&self.handoff.holders, self.recovery.slots());
         let time = self.membership.time(now);
-        let obstacle = |slot: Slot| {
-            planted!(GcDuringChanges if view.is_changing() => return None);
-            if view.is_changing() || !time.is_known() {
-                return Some(Obstacle::Busy);
-            }
-            if slots.status(slot) != SlotStatus::Readable {
-                return Some(Obstacle::Untrusted);
-            }
-            planted!(HintsAreNoObstacle => return None);
-            let holders: Vec<NodeId> = hint_holders
-                .holders(slot)
-                .filter(|node| !view.slot(slot).is_replica(*node))
-                .take(HOLDERS_NAMED_MAX)
-                .collect();
-            (!holders.is_empty()).then_some(Obstacle::Hints(holders))
-        };
         let mut env = GcEnv {
             now: now.monotonic,
             node_time: time.now,
@@ -142,7 +122,7 @@ impl Node {
             peers: &self.membership,
             writing: self.writes.dots.actor(),
             available_at,
-            obstacle: &obstacle,
+            obstacle: &|slot| gc::obstacle(slot, view, time.is_known(), slots, holders),
             out: &mut effects,
         };
         call(&mut self.collector, &mut env);

@@ -21,8 +21,8 @@
 //!                                              RoundParticipant (every replica, including the driver)
 //! ```
 //!
-//! A round needs *all* replicas, and no node may be listed as holding hints for the slot. If a replica is
-//! down for a month, the tombstones in its slots stay for a month. Expired values do not: see `backlog`.
+//! A round needs *all* replicas, and none of them may see an [`obstacle`], such as a hint holder. If a replica
+//! is down for a month, the tombstones in its slots stay for a month. Expired values do not: see `backlog`.
 
 mod backlog;
 mod env;
@@ -51,7 +51,9 @@ use self::participant::RoundParticipant;
 use self::reader::READ_BYTES;
 use self::round::{Round, Step};
 use self::sweep::Sweep;
+use super::hints::holders::HintHolders;
 use crate::peers::Peers;
+use crate::slots::table::{SlotStatus, SlotTable};
 use starling_storage::op::{DiskReply, DiskRequest};
 
 /// The maximum [weight](Round::weight) of all concurrent rounds, which bounds how long they can occupy the node.
@@ -70,6 +72,33 @@ const PAUSE_WHEN_UNEQUAL: Duration = Duration::from_millis(50);
 
 /// The delay before checking an unreachable replica, or an overdrawn repair budget, again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
+
+/// The maximum number of hint holders that this node names as the reason when it declines a round.
+const HOLDERS_NAMED_MAX: usize = 8;
+
+/// The safety conditions of a round: returns the reason why this node must not drive or agree to one for the
+/// slot, if there is any. The ring must be stable, node time known, and the local replica readable, and no
+/// other node may hold hints or leftover records of the slot.
+#[must_use]
+pub fn obstacle(
+    slot: Slot,
+    view: &RingView,
+    knows_time: bool,
+    slots: &SlotTable,
+    hint_holders: &HintHolders,
+) -> Option<Obstacle> {
+    planted!(GcDuringChanges if view.is_changing() => return None);
+    if view.is_changing() || !knows_time {
+        return Some(Obstacle::Busy);
+    }
+    if slots.status(slot) != SlotStatus::Readable {
+        return Some(Obstacle::Untrusted);
+    }
+    planted!(HintsAreNoObstacle => return None);
+    let holders = hint_holders.holders(slot).filter(|node| !view.slot(slot).is_replica(*node));
+    let holders = Vec::from_iter(holders.take(HOLDERS_NAMED_MAX));
+    (!holders.is_empty()).then_some(Obstacle::Hints(holders))
+}
 
 /// Counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -30,7 +30,7 @@ pub struct GcEnv<'a> {
     pub writing: Actor,
     /// When the repair budget allows the next round.
     pub available_at: Moment,
-    /// Returns the reason why this node cannot take part in a round for a slot right now, if any.
+    /// Returns this node's [obstacle](super::obstacle) to a round for a slot, if any.
     pub obstacle: &'a dyn Fn(Slot) -> Option<Obstacle>,
     /// Effects are appended here.
     pub out: &'a mut Vec<Effect>,
