@@ -158,6 +158,29 @@ pub struct PendingDirectRead {
     pub digest: SlotDigest,
 }
 
+/// A reply to a peer that is held back until its contents are durable. Each variant becomes the message of that
+/// name. If `wants_time` is set, the message includes the node time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PendingReply {
+    Stored {
+        /// The merged record's context entry for the actor named in the request.
+        entry: Timestamp,
+        wants_time: bool,
+    },
+    Fetched {
+        reply: Reply,
+        wants_time: bool,
+    },
+    Equal {
+        reply: EqualReply,
+        wants_time: bool,
+    },
+    Hinted,
+    Compared(Vec<OfferAnswer>),
+    Insert(InsertReply),
+    KeyPage(KeyPage),
+}
+
 /// Work to resume once the log is synced up to a given position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncWaiter {
@@ -166,44 +189,10 @@ pub enum SyncWaiter {
     /// An operation that this node coordinates is waiting for the record that it read locally to become
     /// durable.
     OwnRead(RequestId, Reply),
-    /// A coordinator waits for a `Stored`.
-    Stored {
-        to: NodeId,
-        request: RequestId,
-        /// The merged record's context entry for the actor named in the request.
-        entry: Timestamp,
-        /// Whether the coordinator needs the node time, because a value expires.
-        wants_time: bool,
-    },
-    /// A coordinator waits for a `Fetched`.
-    Fetched {
-        to: NodeId,
-        request: RequestId,
-        reply: Reply,
-        /// Whether the coordinator may need the node time.
-        wants_time: bool,
-    },
-    /// A coordinator waits for an `Equal`.
-    Equal {
-        to: NodeId,
-        request: RequestId,
-        reply: EqualReply,
-        /// Whether the coordinator has asked for the node time.
-        wants_time: bool,
-    },
+    /// A request's sender is waiting for this reply. For a listing or a bulk insert, that may be this node.
+    Reply(NodeId, RequestId, PendingReply),
     /// A direct read is waiting for the record that it read to become durable.
     DirectRead(PendingDirectRead, HashedRecord),
-    /// A former replica waits for a `Compared`.
-    Compared {
-        to: NodeId,
-        request: RequestId,
-        /// The result for each offered record.
-        answers: Vec<OfferAnswer>,
-    },
-    /// The coordinator of a bulk insert, which may be this node, waits for a reply.
-    Insert { to: NodeId, request: RequestId, reply: InsertReply },
-    /// A coordinator, which may be this node, waits for a page of keys.
-    KeyPage { to: NodeId, request: RequestId, page: KeyPage },
     /// The node may use its new incarnation and actor, at startup or when it replaces its actor.
     Start(Actor),
     /// Resumes membership, with its token.
@@ -221,8 +210,6 @@ pub enum SyncWaiter {
     SlotTable,
     /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::AddHintHolder`].
     AddHintHolder(Slot, NodeId, RequestId),
-    /// A coordinator waits for a `Hinted`.
-    Hinted { to: NodeId, request: RequestId },
     /// A hint was removed; see [`DiskPurpose::RemoveHint`].
     RemoveHint(Bytes, Lsn),
 }

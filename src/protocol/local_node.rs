@@ -3,15 +3,19 @@
 
 use bytes::Bytes;
 use starling_core::causality::{Change, Record, RecordAge};
-use starling_core::id::{Actor, GcEpoch, NodeId, RequestId};
+use starling_core::id::{Actor, GcEpoch, Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
-use starling_core::ring::view::{RingView, SlotView};
+use starling_core::ring::view::{RingView, SlotDigest, SlotView};
 use starling_core::time::{Now, WallTime};
 use starling_core::wire::boot::LogProgress;
-use starling_core::wire::peer::{PeerMessage, Purpose};
+use starling_core::wire::digest_read::Equal;
+use starling_core::wire::insert::InsertMessage;
+use starling_core::wire::keys::KeysMessage;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
+use starling_core::wire::ring::RingMessage;
 
-use crate::disk_tracker::{DiskPurpose, DiskTracker, Reply};
+use crate::disk_tracker::{DiskPurpose, DiskTracker, EqualReply, PendingReply, Reply, SyncWaiter};
 use crate::membership::NodeTime;
 use crate::output::{Destination, Output};
 use crate::peers::Peers;
@@ -46,8 +50,7 @@ pub struct LocalSlots<'a> {
 }
 
 impl<'a> LocalSlots<'a> {
-    /// The replicas of a key's slot, and the [`SlotDigest`](starling_core::ring::view::SlotDigest) that two
-    /// nodes compare to check that they agree on them.
+    /// The replicas of a key's slot, and the [`SlotDigest`] with which two nodes check that they agree on them.
     #[must_use]
     pub fn of_key(&self, key: &[u8]) -> SlotView<'a> {
         self.view.slot(Slot::of_key(key))
@@ -161,6 +164,67 @@ impl LocalNode<'_> {
     pub fn send(&mut self, node: NodeId, message: PeerMessage) {
         let to = Destination::Node { id: node, address: self.peers.address(node) };
         self.out.push(Output::Send { to, message });
+    }
+
+    /// Checks a peer's request about a key. Fails if this node is not a replica of the slot, if the two nodes
+    /// disagree about its configuration (their slot digests differ), or if the disk is overloaded.
+    pub fn check_request(&self, digest: SlotDigest, key: &[u8]) -> Result<(), PeerRefusal> {
+        let slot = self.slots.of_key(key);
+        let is_replica = slot.is_replica(self.id);
+        planted!(StrangersAnswer => let is_replica = true);
+        let is_same_ring = slot.digest == digest;
+        planted!(AnyDigestServed => let is_same_ring = true);
+        if !is_same_ring || !is_replica {
+            return Err(self.other_ring(&slot));
+        }
+        // The replica has to limit its own disk queue, because each queued request keeps a whole record in
+        // memory, and coordinators cannot see how long the queue is.
+        if self.is_disk_behind() { Err(PeerRefusal::Overloaded) } else { Ok(()) }
+    }
+
+    /// The refusal for a peer that disagrees about a slot's replicas. It carries their gossip entries.
+    #[must_use]
+    pub fn other_ring(&self, slot: &SlotView<'_>) -> PeerRefusal {
+        PeerRefusal::OtherRing(slot.read_set().iter().filter_map(|node| self.peers.entry(*node)).collect())
+    }
+
+    pub fn refuse(&mut self, to: NodeId, request: RequestId, reason: PeerRefusal) {
+        self.send(to, PeerMessage::Refused { request, reason });
+    }
+
+    /// Replies to a peer as soon as the log is synced up to `lsn`.
+    pub fn reply_when_durable(&mut self, lsn: Lsn, to: NodeId, request: RequestId, reply: PendingReply) {
+        if self.disk.is_durable(lsn) {
+            return self.reply(to, request, reply);
+        }
+        self.disk.wait(lsn, SyncWaiter::Reply(to, request, reply));
+    }
+
+    /// Sends a reply whose contents are durable.
+    pub fn reply(&mut self, to: NodeId, request: RequestId, reply: PendingReply) {
+        let progress = self.log_progress;
+        let time = |is_wanted| self.time().if_known().filter(|_| is_wanted);
+        let message = match reply {
+            PendingReply::Stored { entry, wants_time } => {
+                PeerMessage::Stored { request, entry, progress, time: time(wants_time) }
+            }
+            PendingReply::Fetched { reply: Reply { record, raised, committed, .. }, wants_time } => {
+                PeerMessage::Fetched { request, raised, committed, progress, record, time: time(wants_time) }
+            }
+            PendingReply::Equal { reply: EqualReply { hash, raised, committed, .. }, wants_time } => {
+                let time = time(wants_time);
+                PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time })
+            }
+            PendingReply::Hinted => PeerMessage::Hinted { request, progress },
+            PendingReply::Compared(answers) => {
+                PeerMessage::Ring(RingMessage::Compared { request, answers, progress })
+            }
+            PendingReply::Insert(reply) => {
+                PeerMessage::Insert(InsertMessage::Reply { request, progress, reply })
+            }
+            PendingReply::KeyPage(page) => PeerMessage::Keys(KeysMessage::Page { request, page, progress }),
+        };
+        self.send(to, message);
     }
 
     /// Reports to anti-entropy that a replica missed a write. Duplicate reports within one input are dropped.

@@ -10,7 +10,7 @@ use starling_core::wire::history::HistoryReply;
 use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
 use crate::membership::PersistToken;
 use crate::output::{Notice, Output, Suspension};
 use crate::repair::antientropy::Token;
@@ -71,7 +71,13 @@ impl Node {
                 let Some((_, mut env)) = self.replication(now, out) else { return };
                 match purpose {
                     Some(DiskPurpose::Offer { from, request, is_authoritative }) => {
-                        offers::on_compared((from, request), &is_authoritative, &is_equal, lsn, &mut env);
+                        offers::on_compared(
+                            (from, request),
+                            &is_authoritative,
+                            &is_equal,
+                            lsn,
+                            &mut env.node,
+                        );
                     }
                     Some(DiskPurpose::Probe { from, request, is_readable }) => {
                         let reply = insert::replica::probed(from, request, &is_readable, &is_equal);
@@ -348,25 +354,16 @@ impl Node {
                 self.handoff.holders.confirm(slot, holder);
                 self.notify_operation(now, request, Event::HintHolderAdded(holder), out);
             }
-            SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(..) => {
-                if let Some(mut env) = self.hinted_handoff(now, out) {
-                    store::on_durable(waiter, &mut env);
-                }
-            }
-            SyncWaiter::Insert { to, request, reply } if to == self.id() => {
+            SyncWaiter::RemoveHint(key, lsn) => self.handoff.store.on_removal_durable(key, lsn),
+            SyncWaiter::Reply(to, request, PendingReply::Insert(reply)) if to == self.id() => {
                 self.notify_operation(now, request, Event::Insert { from: to, reply }, out);
             }
-            SyncWaiter::KeyPage { to, request, page } if to == self.id() => {
+            SyncWaiter::Reply(to, request, PendingReply::KeyPage(page)) if to == self.id() => {
                 self.notify_operation(now, request, Event::KeysListed { from: to, page }, out);
             }
-            SyncWaiter::Stored { .. }
-            | SyncWaiter::Fetched { .. }
-            | SyncWaiter::Equal { .. }
-            | SyncWaiter::Compared { .. }
-            | SyncWaiter::Insert { .. }
-            | SyncWaiter::KeyPage { .. } => {
+            SyncWaiter::Reply(to, request, reply) => {
                 if let Some((_, mut env)) = self.replication(now, out) {
-                    replica::on_durable(waiter, &mut env);
+                    env.node.reply(to, request, reply);
                 }
             }
         }

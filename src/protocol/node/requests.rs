@@ -154,7 +154,7 @@ impl Node {
                     if let Err(reason) =
                         key_pages::read(from, request, digest, range, keys_max, accepts_gaps, env)
                     {
-                        env.node.send(from, PeerMessage::Refused { request, reason });
+                        env.node.refuse(from, request, reason);
                     }
                 })
             }

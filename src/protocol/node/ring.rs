@@ -204,7 +204,7 @@ impl Node {
             }
             RingMessage::Offer { request, records } => {
                 if let Some((_, mut env)) = self.replication_if_running(now, out) {
-                    offers::on_offer(from, request, records, &mut env);
+                    offers::on_offer(from, request, records, &mut env.node);
                 }
             }
             RingMessage::Compared { request, answers, .. } => {

@@ -363,7 +363,7 @@ impl Harness {
                 return self.with_hints_env(|env| replay::on_delivered(from, request, env));
             }
             PeerMessage::Ring(RingMessage::Offer { request, records }) => {
-                return self.with_env(|_, env| offers::on_offer(from, request, records, env));
+                return self.with_env(|_, env| offers::on_offer(from, request, records, &mut env.node));
             }
             PeerMessage::Ring(RingMessage::Compared { request, answers, .. }) => {
                 return self.with_hints_env(|env| comparison::on_answer(from, request, &answers, env));

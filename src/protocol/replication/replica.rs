@@ -10,18 +10,14 @@
 use bytes::Bytes;
 use starling_core::causality::{Applied, Record, RecordHash, Refusal};
 use starling_core::id::{GcEpoch, Lsn, NodeId, RequestId};
-use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
-use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
-use starling_core::wire::insert::InsertMessage;
-use starling_core::wire::keys::KeysMessage;
-use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose, Repetition};
-use starling_core::wire::ring::RingMessage;
+use starling_core::wire::digest_read::FetchUnlessEqual;
+use starling_core::wire::peer::{PeerRefusal, Purpose, Repetition};
 
 use super::env::ReplicationEnv;
 use super::retries::pins;
-use crate::disk_tracker::{DiskPurpose, EqualReply, PendingReplicate, Reply, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, EqualReply, PendingReplicate, PendingReply, Reply};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::slots::table::SlotStatus;
 use starling_storage::op::{DiskRequest, Stored};
@@ -37,7 +33,7 @@ pub fn on_replicate(
 ) {
     let key = &pending.key.clone();
     if let Err(reason) = admit_record(digest, key, &pending.record, env) {
-        return env.node.send(pending.from, PeerMessage::Refused { request: pending.request, reason });
+        return env.node.refuse(pending.from, pending.request, reason);
     }
     let record = RecordAtEpoch { record: pending.record.clone(), epoch };
     env.node.merge_for(pending.purpose, DiskPurpose::Replicate(pending), key, record);
@@ -51,7 +47,7 @@ pub(super) fn admit_record(
     record: &Record,
     env: &mut ReplicationEnv<'_>,
 ) -> Result<(), PeerRefusal> {
-    check_request(digest, key, &env.node)?;
+    env.node.check_request(digest, key)?;
     if env.node.slots.status_of(key) == SlotStatus::Closed {
         return Err(PeerRefusal::Rebuilding);
     }
@@ -68,9 +64,7 @@ pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env:
     let slot = Slot::of_key(&key);
     let record = match applied.into_record() {
         Ok(record) => record,
-        Err(refusal) => {
-            return env.node.send(from, PeerMessage::Refused { request, reason: reason_for(refusal) });
-        }
+        Err(refusal) => return env.node.refuse(from, request, reason_for(refusal)),
     };
     // Request id 0 is used by read repair, which needs no acknowledgement.
     if request == RequestId::default() {
@@ -79,7 +73,7 @@ pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env:
     if purpose != Purpose::Copy
         && let Err(reason) = check_ack(&record, &sent, slot, &env.node)
     {
-        return env.node.send(from, PeerMessage::Refused { request, reason });
+        return env.node.refuse(from, request, reason);
     }
     let is_register = record.is_register();
     planted!(PlainWritesOfRegisters => let is_register = super::planted::is_own_register(&record, actor));
@@ -93,16 +87,13 @@ pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env:
     let gone = sent.subtotal_of(actor).filter(|partial_sum| record.is_dead(*partial_sum));
     planted!(IncrementsToTheDead => let gone = None::<starling_core::causality::Dot>);
     let entry = gone.map_or_else(|| record.context().get(actor), |partial_sum| partial_sum.at);
-    reply_when_durable(
-        lsn,
-        SyncWaiter::Stored { to: from, request, entry, wants_time: record.has_expiry() },
-        env,
-    );
+    let stored = PendingReply::Stored { entry, wants_time: record.has_expiry() };
+    env.node.reply_when_durable(lsn, from, request, stored);
     // The counter was deleted or replaced on this replica, and the actor's partial sum with it. The coordinator must
     // learn of that, or it would go on adding to the dead sum.
     if gone.is_some() {
         let reply = env.node.slots.reply(slot, Some(record));
-        reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: false }, env);
+        env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time: false });
     }
 }
 
@@ -147,7 +138,7 @@ fn send_register(
     // The proposer compares node times when it gets the promises, so a vote need not carry one.
     let wants_time = !record.is_settled();
     let reply = env.node.slots.reply(slot, Some(record));
-    reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time }, env);
+    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time });
 }
 
 /// Handles a coordinator's read.
@@ -163,14 +154,14 @@ pub fn on_fetch(
         Ok(()) => {
             pins::read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key, attempt, env)
         }
-        Err(reason) => env.node.send(from, PeerMessage::Refused { request, reason }),
+        Err(reason) => env.node.refuse(from, request, reason),
     }
 }
 
 /// Handles a read that has the hash of the coordinator's record. The disk first compares only the hashes.
 pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut ReplicationEnv<'_>) {
     if let Err(reason) = check_read(fetch.digest, &fetch.key, &env.node) {
-        return env.node.send(from, PeerMessage::Refused { request: fetch.request, reason });
+        return env.node.refuse(from, fetch.request, reason);
     }
     let compare =
         DiskRequest::Compare { records: [(fetch.key.clone(), fetch.known)].into(), verifies_values: false };
@@ -179,7 +170,7 @@ pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut Replicati
 
 /// A read also needs a [readable](crate::local_node::LocalSlots::is_readable) slot.
 fn check_read(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(), PeerRefusal> {
-    check_request(digest, key, node)?;
+    node.check_request(digest, key)?;
     if node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) }
 }
 
@@ -212,7 +203,7 @@ fn confirm(
 ) {
     let Reply { raised, committed, .. } = env.node.slots.reply(slot, None);
     let reply = EqualReply { hash, raised, committed, time: None };
-    reply_when_durable(lsn, SyncWaiter::Equal { to, request, reply, wants_time }, env);
+    env.node.reply_when_durable(lsn, to, request, PendingReply::Equal { reply, wants_time });
 }
 
 /// The local record, if there is one.
@@ -244,69 +235,10 @@ pub fn on_read(
 ) {
     let record = match read {
         Ok(record) => record,
-        Err(reason) => return env.node.send(from, PeerMessage::Refused { request, reason }),
+        Err(reason) => return env.node.refuse(from, request, reason),
     };
     let reply = env.node.slots.reply(slot, record);
-    reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: true }, env);
-}
-
-/// Sends a reply as soon as the log is synced up to `lsn`.
-pub(super) fn reply_when_durable(lsn: Lsn, reply: SyncWaiter, env: &mut ReplicationEnv<'_>) {
-    if let Some(reply) = env.node.disk.wait(lsn, reply) {
-        on_durable(reply, env);
-    }
-}
-
-/// Sends a reply that was waiting for the log to be synced.
-pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
-    let (progress, time) = (env.node.log_progress, env.node.time().if_known());
-    let (to, message) = match waiter {
-        SyncWaiter::Stored { to, request, entry, wants_time } => {
-            (to, PeerMessage::Stored { request, entry, progress, time: time.filter(|_| wants_time) })
-        }
-        SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed, .. }, wants_time } => {
-            let time = time.filter(|_| wants_time);
-            (to, PeerMessage::Fetched { request, raised, committed, progress, record, time })
-        }
-        SyncWaiter::Equal { to, request, reply: EqualReply { hash, raised, committed, .. }, wants_time } => {
-            let time = time.filter(|_| wants_time);
-            (to, PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time }))
-        }
-        SyncWaiter::Compared { to, request, answers } => {
-            (to, PeerMessage::Ring(RingMessage::Compared { request, answers, progress }))
-        }
-        SyncWaiter::Insert { to, request, reply } => {
-            (to, PeerMessage::Insert(InsertMessage::Reply { request, progress, reply }))
-        }
-        SyncWaiter::KeyPage { to, request, page } => {
-            (to, PeerMessage::Keys(KeysMessage::Page { request, page, progress }))
-        }
-        _ => return,
-    };
-    env.node.send(to, message);
-}
-
-/// Refuses a request if this node is not a replica of the slot, if the two nodes disagree about its
-/// configuration (their slot digests differ), or if the disk is overloaded. In the first two cases, the
-/// refusal includes the gossip entries of the slot's replicas as this node knows them.
-pub(super) fn check_request(
-    digest: SlotDigest,
-    key: &Bytes,
-    node: &LocalNode<'_>,
-) -> Result<(), PeerRefusal> {
-    let slot = node.slots.of_key(key);
-    let is_replica = slot.is_replica(node.id);
-    planted!(StrangersAnswer => let is_replica = true);
-    let is_same_ring = slot.digest == digest;
-    planted!(AnyDigestServed => let is_same_ring = true);
-    if is_same_ring && is_replica {
-        // The replica has to limit its own disk queue, because each queued request keeps a whole record in
-        // memory, and coordinators cannot see how long the queue is.
-        return if node.is_disk_behind() { Err(PeerRefusal::Overloaded) } else { Ok(()) };
-    }
-    let entries: Vec<Entry> =
-        slot.read_set().iter().filter_map(|replica| node.peers.entry(*replica)).collect();
-    Err(PeerRefusal::OtherRing(entries))
+    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time: true });
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::peer::{PeerMessage, Purpose};
 
 use super::env::HintsEnv;
-use super::store::{self, Delivery, HintKey};
+use super::store::{Delivery, HintKey};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
@@ -206,7 +206,7 @@ pub fn on_removed(key: Bytes, lsn: Lsn, is_gone: bool, env: &mut HintsEnv<'_>) {
         return hint.acked_by.clear();
     }
     hint.delivery = Delivery::Removed(lsn);
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::RemoveHint(key, lsn)) {
-        store::on_durable(waiter, env);
+    if env.node.disk.wait(lsn, SyncWaiter::RemoveHint(key.clone(), lsn)).is_some() {
+        env.store.on_removal_durable(key, lsn);
     }
 }

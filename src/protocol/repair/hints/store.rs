@@ -15,7 +15,7 @@ use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use super::comparison::Comparison;
 use super::env::HintsEnv;
 use super::scan::HintScan;
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingReply};
 use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
 use starling_storage::op::{DiskRequest, MetaEntry, MetaKey};
 
@@ -310,6 +310,16 @@ impl HintStore {
         Some(hint)
     }
 
+    /// Stops tracking a hint whose removal at `lsn` is now durable.
+    pub fn on_removal_durable(&mut self, key: Bytes, lsn: Lsn) {
+        let hint_key = (Slot::of_key(&key), key);
+        // A new hint for the key may have been stored, and even removed, while this removal was being synced.
+        if self.hints.get(&hint_key).is_some_and(|hint| hint.delivery == Delivery::Removed(lsn)) {
+            self.remove(&hint_key);
+            self.counts.delivered += 1;
+        }
+    }
+
     /// Whether this node has a hint for the slot, is storing one, or may have one that the scan has not
     /// found. Always true for a slot that this node stores or is acquiring: its ring may be outdated, and its
     /// records become hints when it learns that it has lost the slot (`former_replica_blocks_gc`).
@@ -358,8 +368,7 @@ pub fn on_hint(from: NodeId, request: RequestId, hint: IncomingHint, env: &mut H
     let bytes = key.len() as u64 + record.record.encoded_len() + MEMORY_OVERHEAD_BYTES;
     let hint_key = (slot.slot, key.clone());
     let reason = if slot.digest != digest || slot.is_replica(env.node.id) {
-        let entries = slot.read_set().iter().filter_map(|node| env.node.peers.entry(*node)).collect();
-        PeerRefusal::OtherRing(entries)
+        env.node.other_ring(&slot)
     } else if env.node.is_disk_behind() || !env.store.accepts_epoch(slot.slot, record.epoch, &env.node) {
         PeerRefusal::Overloaded
     } else if env.store.has_room(&hint_key, target, bytes, env.config) {
@@ -373,7 +382,7 @@ pub fn on_hint(from: NodeId, request: RequestId, hint: IncomingHint, env: &mut H
         env.store.counts.refused += 1;
         PeerRefusal::Overloaded
     };
-    env.node.send(from, PeerMessage::Refused { request, reason });
+    env.node.refuse(from, request, reason);
 }
 
 /// Handles the disk's result of merging a hint. The acknowledgement is sent once the record is durable.
@@ -389,32 +398,11 @@ pub fn on_stored(purpose: DiskPurpose, lsn: Lsn, applied: Applied, env: &mut Hin
                 Refusal::Overloaded => PeerRefusal::Overloaded,
                 _ => PeerRefusal::Lost,
             };
-            return env.node.send(from, PeerMessage::Refused { request, reason });
+            return env.node.refuse(from, request, reason);
         }
     };
     env.store.insert(hint_key, Some(target), record.encoded_len());
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Hinted { to: from, request }) {
-        on_durable(waiter, env);
-    }
-}
-
-/// Completes the storing or removal of a hint, now that it is durable.
-pub fn on_durable(waiter: SyncWaiter, env: &mut HintsEnv<'_>) {
-    match waiter {
-        SyncWaiter::Hinted { to, request } => {
-            let progress = env.node.log_progress;
-            env.node.send(to, PeerMessage::Hinted { request, progress });
-        }
-        SyncWaiter::RemoveHint(key, lsn) => {
-            let hint_key = (Slot::of_key(&key), key);
-            // A new hint of the key may have been stored, and even removed, before the removal of the old one was synced.
-            if env.store.hints.get(&hint_key).is_some_and(|hint| hint.delivery == Delivery::Removed(lsn)) {
-                env.store.remove(&hint_key);
-                env.store.counts.delivered += 1;
-            }
-        }
-        _ => {}
-    }
+    env.node.reply_when_durable(lsn, from, request, PendingReply::Hinted);
 }
 
 /// Handles a replica's `AskHints` poll. The reply lists the slots for which this node has no hints.

@@ -8,7 +8,7 @@ use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::{Harness, OWN};
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
 use crate::output::Output;
 use crate::repair::hints::{replay, scan, store};
 use crate::replication::operation::Event;
@@ -235,7 +235,7 @@ impl Harness {
             }
             DiskReply::Compared { ticket, lsn, is_equal } => match self.take_purpose(ticket) {
                 DiskPurpose::Offer { from, request, is_authoritative } => self.with_env(|_, env| {
-                    offers::on_compared((from, request), &is_authoritative, &is_equal, lsn, env);
+                    offers::on_compared((from, request), &is_authoritative, &is_equal, lsn, &mut env.node);
                 }),
                 DiskPurpose::Probe { from, request, is_readable } => {
                     ready.extend(
@@ -279,8 +279,8 @@ impl Harness {
                         coordinator.handle(request, Event::HintHolderAdded(holder), env);
                     })
                 }
-                SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(..) => {
-                    self.with_hints_env(|env| store::on_durable(waiter, env))
+                SyncWaiter::RemoveHint(key, lsn) => {
+                    self.with_hints_env(|env| env.store.on_removal_durable(key, lsn))
                 }
                 SyncWaiter::OwnWrite(request) => {
                     self.with_env(|coordinator, env| coordinator.handle(request, Event::Logged, env))
@@ -288,16 +288,23 @@ impl Harness {
                 SyncWaiter::OwnRead(request, reply) => self.with_env(|coordinator, env| {
                     coordinator.handle(request, Event::Fetched { from: OWN, reply }, env);
                 }),
-                SyncWaiter::Insert { to: OWN, request, reply } => self.with_env(|coordinator, env| {
-                    coordinator.handle(request, Event::Insert { from: OWN, reply }, env);
-                }),
-                SyncWaiter::KeyPage { to: OWN, request, page } => self.with_env(|coordinator, env| {
-                    coordinator.handle(request, Event::KeysListed { from: OWN, page }, env);
-                }),
+                SyncWaiter::Reply(OWN, request, PendingReply::Insert(reply)) => {
+                    self.with_env(|coordinator, env| {
+                        coordinator.handle(request, Event::Insert { from: OWN, reply }, env);
+                    })
+                }
+                SyncWaiter::Reply(OWN, request, PendingReply::KeyPage(page)) => {
+                    self.with_env(|coordinator, env| {
+                        coordinator.handle(request, Event::KeysListed { from: OWN, page }, env);
+                    })
+                }
                 SyncWaiter::DirectRead(pending, found) => {
                     self.with_env(|_, env| direct_read::on_durable(pending, found, env))
                 }
-                waiter => self.with_env(|_, env| replica::on_durable(waiter, env)),
+                SyncWaiter::Reply(to, request, reply) => {
+                    self.with_env(|_, env| env.node.reply(to, request, reply))
+                }
+                other => panic!("the harness does not handle {other:?}"),
             });
         }
         out

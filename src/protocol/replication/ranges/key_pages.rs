@@ -8,7 +8,7 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 use starling_core::wire::peer::PeerRefusal;
 
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
 use crate::replication::env::ReplicationEnv;
 use starling_storage::op::DiskRequest;
 
@@ -60,7 +60,7 @@ pub fn on_read(
     // Also skip hints, and leftovers from slots that this node no longer owns.
     let is_listed = |slot| !gaps.contains(slot) && env.node.slots.view.slot(slot).is_replica(env.node.id);
     page.keys.retain(|(key, _)| is_listed(Slot::of_key(key)));
-    Ok(SyncWaiter::KeyPage { to: from, request, page: KeyPage { gaps, ..page } })
+    Ok(SyncWaiter::Reply(from, request, PendingReply::KeyPage(KeyPage { gaps, ..page })))
 }
 
 /// The slots of this node whose keys may be missing from the index.

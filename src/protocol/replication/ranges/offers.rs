@@ -3,21 +3,20 @@
 use starling_core::id::{Lsn, NodeId, RequestId};
 use starling_core::wire::ring::{OfferAnswer, OfferedRecord};
 
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::replication::env::ReplicationEnv;
-use crate::replication::replica::{check_request, reply_when_durable};
+use crate::disk_tracker::{DiskPurpose, PendingReply};
+use crate::local_node::LocalNode;
 use crate::slots::table::SlotStatus;
 use starling_storage::op::DiskRequest;
 
 /// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
-pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, env: &mut ReplicationEnv<'_>) {
+pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, node: &mut LocalNode<'_>) {
     let is_authoritative = |record: &OfferedRecord| {
-        let is_closed = env.node.slots.status_of(&record.key) == SlotStatus::Closed;
-        !is_closed && check_request(record.digest, &record.key, &env.node).is_ok()
+        let is_closed = node.slots.status_of(&record.key) == SlotStatus::Closed;
+        !is_closed && node.check_request(record.digest, &record.key).is_ok()
     };
     let is_authoritative = records.iter().map(is_authoritative).collect();
     let records = records.into_iter().map(|record| (record.key, record.hash)).collect();
-    env.node.ask_disk(
+    node.ask_disk(
         DiskPurpose::Offer { from, request, is_authoritative },
         DiskRequest::Compare { records, verifies_values: true },
     );
@@ -30,7 +29,7 @@ pub fn on_compared(
     is_authoritative: &[bool],
     is_equal: &[bool],
     lsn: Lsn,
-    env: &mut ReplicationEnv<'_>,
+    node: &mut LocalNode<'_>,
 ) {
     let answer = |(is_authoritative, is_equal): (&bool, &bool)| match (is_authoritative, is_equal) {
         (false, _) => OfferAnswer::Unknown,
@@ -38,5 +37,5 @@ pub fn on_compared(
         (true, false) => OfferAnswer::Lacking,
     };
     let answers = is_authoritative.iter().zip(is_equal).map(answer).collect();
-    reply_when_durable(lsn, SyncWaiter::Compared { to: from, request, answers }, env);
+    node.reply_when_durable(lsn, from, request, PendingReply::Compared(answers));
 }

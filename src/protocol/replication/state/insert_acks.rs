@@ -7,7 +7,7 @@ use starling_core::id::{Actor, Lsn, NodeId, RequestId};
 use starling_core::time::Timestamp;
 use starling_core::wire::insert::InsertReply;
 
-use crate::disk_tracker::SyncWaiter;
+use crate::disk_tracker::{PendingReply, SyncWaiter};
 
 /// Acknowledgements that are waiting for the local disk to merge all the records in their batch.
 #[derive(Debug, Default)]
@@ -66,6 +66,6 @@ impl PendingAcks {
             return None;
         }
         let PendingAck { to, request, stored, lsn, .. } = self.by_number.remove(&number)?;
-        Some((lsn, SyncWaiter::Insert { to, request, reply: InsertReply::Stored(stored) }))
+        Some((lsn, SyncWaiter::Reply(to, request, PendingReply::Insert(InsertReply::Stored(stored)))))
     }
 }

@@ -8,10 +8,10 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::time::Timestamp;
 use starling_core::wire::insert::{InsertReply, InsertedRecord};
 
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::replication::env::ReplicationEnv;
-use crate::replication::replica::{admit_record, check_ack, check_request, on_durable};
+use crate::replication::replica::{admit_record, check_ack};
 use starling_storage::op::DiskRequest;
 
 /// Handles a probe, which asks which of the keys are absent here. The coordinator may be this node.
@@ -22,7 +22,7 @@ pub fn on_probe(
     env: &mut ReplicationEnv<'_>,
 ) {
     let is_readable = |(digest, key): &(SlotDigest, Bytes)| {
-        env.node.slots.is_readable(key) && check_request(*digest, key, &env.node).is_ok()
+        env.node.slots.is_readable(key) && env.node.check_request(*digest, key).is_ok()
     };
     let is_readable = keys.iter().map(is_readable).collect();
     let records = keys.into_iter().map(|(_, key)| (key, RecordHash::ABSENT)).collect();
@@ -38,7 +38,7 @@ pub fn on_probe(
 pub fn probed(to: NodeId, request: RequestId, is_readable: &[bool], is_absent: &[bool]) -> SyncWaiter {
     let is_absent =
         is_readable.iter().zip(is_absent).map(|(is_readable, is_absent)| *is_readable && *is_absent);
-    SyncWaiter::Insert { to, request, reply: InsertReply::Absent(is_absent.collect()) }
+    SyncWaiter::Reply(to, request, PendingReply::Insert(InsertReply::Absent(is_absent.collect())))
 }
 
 /// Merges a batch of records from a coordinator. Each record passes the same checks as a single write. The
@@ -60,7 +60,7 @@ pub fn on_replicate(
         }
     }
     if unmerged == 0 {
-        return on_durable(SyncWaiter::Insert { to: from, request, reply: InsertReply::Stored(stored) }, env);
+        return env.node.reply(from, request, PendingReply::Insert(InsertReply::Stored(stored)));
     }
     env.writes.insert_acks.add(number, (from, request), actor, stored, unmerged);
 }

@@ -7,7 +7,7 @@ use starling_core::wire::keys::KeyRange;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::*;
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
 use crate::output::{Destination, Output};
 use crate::replication::harness::{B, C, Harness, OWN, key};
 use starling_storage::op::Ticket;
@@ -236,6 +236,6 @@ fn unreadable_slot_is_a_gap_or_a_reason_to_refuse() {
         let on_read = |gaps| key_pages::on_read(B, request, digest, gaps, Some(stored.clone()), env);
         assert_eq!(on_read(SlotSet::new()), Err(PeerRefusal::Rebuilding), "lost during the read");
         let page = KeyPage { gaps: gaps.clone(), ..KeyPage::default() };
-        assert_eq!(on_read(gaps.clone()), Ok(SyncWaiter::KeyPage { to: B, request, page }));
+        assert_eq!(on_read(gaps.clone()), Ok(SyncWaiter::Reply(B, request, PendingReply::KeyPage(page))));
     });
 }
