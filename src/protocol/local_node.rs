@@ -1,4 +1,4 @@
-//! The parts of a node that replication and hinted handoff borrow while handling one input: its slots, peers,
+//! The parts of a node that replication, hinted handoff and handover borrow while handling one input: its slots, peers,
 //! disk and outputs.
 
 use bytes::Bytes;

@@ -8,7 +8,7 @@
 //! | `requests` | peer messages and client requests |
 //! | `disk` | disk replies and log syncs |
 //! | `membership` | effects of [membership](crate::membership), and new rings |
-//! | `antientropy`, `gc`, `hints` | [anti-entropy](crate::repair::antientropy), [tombstone GC](crate::repair::gc), hinted handoff |
+//! | `antientropy`, `gc`, `hints` | [anti-entropy](crate::repair::antientropy), [tombstone GC](crate::repair::gc), hinted handoff and handover |
 //! | `recovery` | effects of slot [recovery](crate::recovery) |
 //! | `ring` | [ring changes](crate::ring_change) |
 //! | `start` | loading persisted state, and the first outputs |
@@ -74,8 +74,8 @@ use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::repair::antientropy::AntiEntropy;
 use crate::repair::gc::Collector;
+use crate::repair::handover::{ForeignRecords, Handover};
 use crate::repair::hints::HintedHandoff;
-use crate::repair::hints::store::HintStore;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::ranges::watch::SteadyPeriod;
@@ -130,6 +130,7 @@ pub struct Node {
     /// The GC epochs of this node's slots.
     gc_table: GcTable,
     handoff: HintedHandoff,
+    handover: Handover,
     reports: PeerReports,
     counts: Counts,
     rng: Rng,
@@ -299,10 +300,10 @@ impl Node {
         self.recovery.slots()
     }
 
-    /// The hints that the node holds for unreachable replicas.
+    /// The hints and leftover records that the node holds for other nodes.
     #[must_use]
-    pub fn hints(&self) -> &HintStore {
-        &self.handoff.store
+    pub fn hints(&self) -> ForeignRecords<'_> {
+        ForeignRecords { hints: &self.handoff.store, handover: &self.handover }
     }
 
     /// Whether the node serves requests.

@@ -14,9 +14,10 @@ use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
 use crate::membership::PersistToken;
 use crate::output::{Notice, Output, Suspension};
 use crate::repair::antientropy::Token;
-use crate::repair::hints::{replay, scan, store};
+use crate::repair::handover::offers;
+use crate::repair::hints::{accept, replay};
 use crate::replication::operation::Event;
-use crate::replication::ranges::{insert, key_pages, offers};
+use crate::replication::ranges::{insert, key_pages};
 use crate::replication::reads::direct_read;
 use crate::replication::replica::{self, ReadResult};
 use crate::{recovery, ring_change};
@@ -58,7 +59,7 @@ impl Node {
                 self.membership.runs_mut().on_own_write(lsn);
                 match self.disk_tracker.take_purpose(ticket) {
                     Some(DiskPurpose::RemoveHint(key)) => {
-                        if let Some(mut env) = self.hinted_handoff(now, out) {
+                        if let Some((_, mut env)) = self.hinted_handoff(now, out) {
                             replay::on_removed(key, lsn, is_gone, &mut env);
                         }
                     }
@@ -103,14 +104,14 @@ impl Node {
                     });
                 }
                 Some(DiskPurpose::ReadHint) => {
-                    if let Some(mut env) = self.hinted_handoff(now, out) {
+                    if let Some((_, mut env)) = self.hinted_handoff(now, out) {
                         replay::on_read(reply, &mut env);
                     }
                 }
                 Some(DiskPurpose::HintScan(number)) => {
                     let is_running = self.run_state == RunState::Running;
-                    if let Some(mut env) = self.hinted_handoff(now, out).filter(|_| is_running) {
-                        scan::on_reply(number, reply, &mut env);
+                    if let Some((handover, mut env)) = self.hinted_handoff(now, out).filter(|_| is_running) {
+                        handover.on_scanned(number, reply, &mut env);
                     }
                 }
                 Some(DiskPurpose::Gc(token)) => self.on_gc_reply(now, token, reply, out),
@@ -228,8 +229,8 @@ impl Node {
                 });
             }
             Some(purpose @ DiskPurpose::Hint { .. }) => {
-                if let Some(mut env) = self.hinted_handoff(now, out) {
-                    store::on_stored(purpose, lsn, applied, &mut env);
+                if let Some((_, mut env)) = self.hinted_handoff(now, out) {
+                    accept::on_stored(purpose, lsn, applied, &mut env);
                 }
             }
             Some(_) | None => {}
@@ -345,7 +346,7 @@ impl Node {
             SyncWaiter::Synchronised(number) => self.synchronisation.saved(number),
             SyncWaiter::CorruptDropped(slot) => {
                 if self.view.as_ref().is_some_and(|view| !view.is_holder(self.id(), slot)) {
-                    self.handoff.store.on_corrupt_dropped(slot);
+                    self.handover.on_corrupt_dropped(slot);
                 }
                 self.notify_recovery(now, recovery::Event::DropDurable(slot), out);
             }

@@ -1,4 +1,4 @@
-//! Routes messages and timers to hinted handoff.
+//! Routes messages and timers to hinted handoff and the handover of slots.
 
 use starling_core::id::NodeId;
 use starling_core::time::{Moment, Now};
@@ -7,9 +7,10 @@ use starling_core::wire::peer::PeerMessage;
 use super::{Node, RunState};
 use crate::local_node::RecordAtEpoch;
 use crate::output::Output;
+use crate::repair::handover::Handover;
+use crate::repair::hints::accept::{self, IncomingHint};
 use crate::repair::hints::env::HintsEnv;
-use crate::repair::hints::store::{self, IncomingHint};
-use crate::repair::hints::{comparison, replay, scan};
+use crate::repair::hints::replay;
 use crate::replication::operation::Event;
 
 impl Node {
@@ -18,7 +19,7 @@ impl Node {
         if !self.is_serving() || !self.may_keep_hints() {
             return Moment::NEVER;
         }
-        self.handoff.next_deadline()
+        self.handoff.next_deadline().min(self.handover.next_deadline())
     }
 
     /// Whether the node may accept hints and report which ones it holds. The other members must first confirm
@@ -29,9 +30,8 @@ impl Node {
     }
 
     pub(super) fn tick_hints(&mut self, now: Now, out: &mut Vec<Output>) {
-        if let Some(mut env) = self.hinted_handoff(now, out) {
-            scan::tick(&mut env);
-            comparison::tick(&mut env);
+        if let Some((handover, mut env)) = self.hinted_handoff(now, out) {
+            handover.tick(&mut env);
             replay::tick(&mut env);
             env.holders.tick(&mut env.node);
         }
@@ -50,7 +50,9 @@ impl Node {
             PeerMessage::Hint { request, digest, epoch, target, key, record } => {
                 let hint = IncomingHint { digest, target, key, record: RecordAtEpoch { record, epoch } };
                 match self.hinted_handoff(now, out).filter(|_| may_keep_hints) {
-                    Some(mut env) => store::on_hint(from, request, hint, &mut env),
+                    Some((handover, mut env)) => {
+                        accept::on_hint(from, request, hint, handover.untracked(), &mut env)
+                    }
                     None => self.refuse(from, request, out),
                 }
             }
@@ -58,12 +60,12 @@ impl Node {
                 self.notify_operation(now, request, Event::Hinted(from), out);
             }
             PeerMessage::AskHints { request, slots } => {
-                if let Some(mut env) = self.hinted_handoff(now, out).filter(|_| may_keep_hints) {
-                    store::on_ask(from, request, slots, &mut env);
+                if let Some((handover, mut env)) = self.hinted_handoff(now, out).filter(|_| may_keep_hints) {
+                    accept::on_ask(from, request, slots, handover.untracked(), &mut env);
                 }
             }
             PeerMessage::NoHints { request, slots } => {
-                if let Some(mut env) = self.hinted_handoff(now, out).filter(|_| is_running) {
+                if let Some((_, mut env)) = self.hinted_handoff(now, out).filter(|_| is_running) {
                     env.holders.on_no_hints(from, request, &slots, &mut env.node);
                 }
             }
@@ -71,18 +73,19 @@ impl Node {
         }
     }
 
-    /// The node state that hinted handoff can use; `None` until there is a ring.
+    /// Borrows the handover and the environment of hinted handoff. Returns `None` until the node knows a ring.
     pub(super) fn hinted_handoff<'a>(
         &'a mut self,
         now: Now,
         out: &'a mut Vec<Output>,
-    ) -> Option<HintsEnv<'a>> {
-        Some(HintsEnv {
+    ) -> Option<(&'a mut Handover, HintsEnv<'a>)> {
+        let env = HintsEnv {
             node: local_node!(self, now, out),
             config: &self.config.hints,
             repair_budget: self.antientropy.budget_mut(),
             store: &mut self.handoff.store,
             holders: &mut self.handoff.holders,
-        })
+        };
+        Some((&mut self.handover, env))
     }
 }

@@ -185,7 +185,7 @@ impl Node {
     }
 
     fn on_replay_stored(&mut self, now: Now, from: NodeId, request: RequestId, out: &mut Vec<Output>) {
-        if let Some(mut env) = self.hinted_handoff(now, out) {
+        if let Some((_, mut env)) = self.hinted_handoff(now, out) {
             replay::on_delivered(from, request, &mut env);
         }
     }

@@ -14,8 +14,7 @@ use super::{Node, RunState};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::output::{Notice, Output, Suspension};
 use crate::recovery::Event;
-use crate::repair::hints::comparison;
-use crate::replication::ranges::offers;
+use crate::repair::handover::offers;
 use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
 use starling_storage::op::DiskRequest;
 
@@ -64,8 +63,9 @@ impl Node {
         self.synchronisation.note_copying(now.monotonic, self.antientropy.unsynchronised(), received);
         let mut entries: Vec<_> = gained.into_iter().collect();
         if let Some(ring) = self.ring.current() {
+            self.handover.on_ring_change(own, &view, before);
             // Hints that this node holds for a gained slot become its own records (`hint_of_a_new_replica`).
-            entries.extend(self.handoff.on_ring_change(own, ring, &view, before));
+            entries.extend(self.handoff.on_ring_change(own, ring, &view));
         }
         if !entries.is_empty() {
             self.disk_tracker.ask(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries }, out);
@@ -128,7 +128,7 @@ impl Node {
         if self.ring().is_some_and(|ring| ring.is_retired(self.id())) {
             return Some(ProgressReport {
                 version,
-                is_done: self.handoff.store.has_none(),
+                is_done: self.hints().has_none(),
                 blocked_by: None,
                 unreached: Vec::new(),
             });
@@ -208,8 +208,8 @@ impl Node {
                 }
             }
             RingMessage::Compared { request, answers, .. } => {
-                if let Some(mut env) = self.hinted_handoff(now, out) {
-                    comparison::on_answer(from, request, &answers, &mut env);
+                if let Some((handover, mut env)) = self.hinted_handoff(now, out) {
+                    handover.on_answer(from, request, &answers, &mut env);
                 }
             }
             message => {

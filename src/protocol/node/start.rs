@@ -22,6 +22,7 @@ use crate::output::{Notice, Output};
 use crate::recovery::Recovery;
 use crate::repair::antientropy::AntiEntropy;
 use crate::repair::gc::Collector;
+use crate::repair::handover::Handover;
 use crate::repair::hints::HintedHandoff;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::ranges::watch::SteadyPeriod;
@@ -90,6 +91,7 @@ struct DurableState {
     recovered: Recovered,
     slots: SlotTable,
     handoff: HintedHandoff,
+    handover: Handover,
     gc_table: GcTable,
     ring: SavedRing,
     synchronisation: Synchronisation,
@@ -166,6 +168,7 @@ impl Node {
             recovered,
             slots,
             handoff,
+            handover: Handover::at_startup(),
             gc_table,
             ring,
             synchronisation,
@@ -245,6 +248,7 @@ impl Node {
             recovered,
             slots,
             mut handoff,
+            handover,
             gc_table,
             ring,
             synchronisation,
@@ -275,6 +279,7 @@ impl Node {
             collector: Collector::new(id, &config.gc, rng.bits()),
             gc_table,
             handoff,
+            handover,
             reports: PeerReports::default(),
             counts: Counts::default(),
             rng,

@@ -154,7 +154,7 @@ impl Node {
             (Count::ExchangeSlotsDiffering, self.antientropy.slots_differing()),
             (Count::HintBytes, self.handoff.store.bytes()),
             (Count::HintHoldersRegistered, self.handoff.holders.len() as u64),
-            (Count::HintSlotsToScan, self.handoff.store.slots_left() as u64),
+            (Count::HintSlotsToScan, self.handover.slots_left() as u64),
             (Count::Hints, self.handoff.store.len() as u64),
             (Count::HintsDelivered, hints.delivered),
             (Count::HintsRefused, hints.refused),

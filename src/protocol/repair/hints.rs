@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  coordinator                                  hint holder                        replicas of the slot
-//!    FallbackNodes ──Hint───────▶ HintStore ──▶ local disk
+//!    FallbackNodes ──Hint───────▶ accept ─────▶ local disk
 //!                  ◀──Hinted─────                  replay ──Replicate────────▶
 //!                                                         ◀──Stored───────────
 //!    HintHolders   ──AskHints───▶
@@ -15,16 +15,13 @@
 //! ```
 //!
 //! An old hint could resurrect a deleted value, so coordinators keep a list of the nodes that may hold hints
-//! ([`holders`]), and tombstone GC waits until no such node is listed for the slot. The same machinery hands
-//! over leftover records, which a node still stores for slots that it lost in a ring change; see [`scan`] and
-//! [`comparison`].
+//! ([`holders`]), and tombstone GC waits until no such node is listed for the slot.
 
-pub mod comparison;
+pub mod accept;
 pub mod env;
 pub mod fallback;
 pub mod holders;
 pub mod replay;
-pub mod scan;
 pub mod store;
 mod suspects;
 
@@ -63,21 +60,15 @@ impl HintedHandoff {
         self.holders.number_from(number);
     }
 
-    /// When the next replay, scan or poll is due.
+    /// When the next replay or poll is due.
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
         self.store.next_deadline().min(self.holders.next_deadline())
     }
 
     /// Adapts to a new ring version, whose placement is `view`. Returns the entries for the disk to write.
-    pub fn on_ring_change(
-        &mut self,
-        own: NodeId,
-        ring: &VersionedRing,
-        view: &RingView,
-        before: Option<&RingView>,
-    ) -> Vec<MetaEntry> {
-        let mut entries = self.store.on_ring_change(own, view, before);
+    pub fn on_ring_change(&mut self, own: NodeId, ring: &VersionedRing, view: &RingView) -> Vec<MetaEntry> {
+        let mut entries = self.store.on_ring_change(own, view);
         self.holders.ignore_earlier_answers();
         if view.is_changing() {
             // Nodes gain and lose copies of these slots during the change. Treat every member as a hint

@@ -33,7 +33,6 @@ pub(super) use self::messages::*;
 use super::coordinator::Coordinator;
 use super::env::{DrivenGcRounds, Origin, ReplicationEnv};
 use super::operation::Event;
-use super::ranges::offers;
 use super::replica;
 use super::state::{ReadState, WriteState};
 use crate::disk_tracker::{DiskTracker, EqualReply, PendingReplicate, Reply};
@@ -43,10 +42,12 @@ use crate::membership::{NodeTime, ReportedTime, TimeSource};
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::repair::budget::RepairBudget;
+use crate::repair::handover::{ForeignRecords, Handover, offers};
+use crate::repair::hints::accept::{self, IncomingHint};
 use crate::repair::hints::env::HintsEnv;
 use crate::repair::hints::holders::HintHolders;
-use crate::repair::hints::store::{self, HintStore, IncomingHint};
-use crate::repair::hints::{comparison, replay, scan};
+use crate::repair::hints::replay;
+use crate::repair::hints::store::{self, HintStore};
 use crate::slots::gc::GcTable;
 use crate::slots::table::{SlotEvent, SlotTable};
 use starling_storage::op::{DiskRequest, MetaKey, Ticket};
@@ -140,6 +141,7 @@ pub(super) struct Harness {
     pub(super) disk_tracker: DiskTracker,
     pub(super) hint_holders: HintHolders,
     pub(super) hints: HintStore,
+    pub(super) handover: Handover,
     pub(super) hint_config: HintConfig,
     pub(super) gc_epochs: GcTable,
     pub(super) gained: SlotSet,
@@ -255,6 +257,7 @@ impl Harness {
             disk_tracker: DiskTracker::default(),
             hint_holders: HintHolders::default(),
             hints: HintStore::default(),
+            handover: Handover::default(),
             hint_config: HintConfig::default(),
             gc_epochs: GcTable::default(),
             gained: SlotSet::new(),
@@ -297,7 +300,7 @@ impl Harness {
     }
 
     /// Runs hinted handoff code. Queues its disk requests and returns the other outputs.
-    fn with_hints_env(&mut self, act: impl FnOnce(&mut HintsEnv<'_>)) -> Vec<Output> {
+    fn with_hints_env(&mut self, act: impl FnOnce(&mut Handover, &mut HintsEnv<'_>)) -> Vec<Output> {
         let mut out = Vec::new();
         let mut env = HintsEnv {
             node: local_node!(self, &mut out),
@@ -306,7 +309,7 @@ impl Harness {
             store: &mut self.hints,
             holders: &mut self.hint_holders,
         };
-        act(&mut env);
+        act(&mut self.handover, &mut env);
         self.queue_disk_requests(out)
     }
 
@@ -360,23 +363,27 @@ impl Harness {
                 return self.with_env(|_, env| replica::on_fetch(from, request, digest, &key, attempt, env));
             }
             PeerMessage::Stored { request, .. } if store::is_replay(request) => {
-                return self.with_hints_env(|env| replay::on_delivered(from, request, env));
+                return self.with_hints_env(|_, env| replay::on_delivered(from, request, env));
             }
             PeerMessage::Ring(RingMessage::Offer { request, records }) => {
                 return self.with_env(|_, env| offers::on_offer(from, request, records, &mut env.node));
             }
             PeerMessage::Ring(RingMessage::Compared { request, answers, .. }) => {
-                return self.with_hints_env(|env| comparison::on_answer(from, request, &answers, env));
+                return self.with_hints_env(|handover, env| handover.on_answer(from, request, &answers, env));
             }
             PeerMessage::Hint { request, digest, epoch, target, key, record } => {
                 let hint = IncomingHint { digest, target, key, record: RecordAtEpoch { record, epoch } };
-                return self.with_hints_env(|env| store::on_hint(from, request, hint, env));
+                return self.with_hints_env(|handover, env| {
+                    accept::on_hint(from, request, hint, handover.untracked(), env)
+                });
             }
             PeerMessage::AskHints { request, slots } => {
-                return self.with_hints_env(|env| store::on_ask(from, request, slots, env));
+                return self.with_hints_env(|handover, env| {
+                    accept::on_ask(from, request, slots, handover.untracked(), env)
+                });
             }
             PeerMessage::NoHints { request, slots } => {
-                return self.with_hints_env(|env| {
+                return self.with_hints_env(|_, env| {
                     env.holders.on_no_hints(from, request, &slots, &mut env.node);
                 });
             }
@@ -420,9 +427,8 @@ impl Harness {
     /// Advances time, then ticks hinted handoff.
     pub(super) fn tick_hints(&mut self, after: Duration) -> Vec<Output> {
         self.advance_clock(after);
-        self.with_hints_env(|env| {
-            scan::tick(env);
-            comparison::tick(env);
+        self.with_hints_env(|handover, env| {
+            handover.tick(env);
             replay::tick(env);
             env.holders.tick(&mut env.node);
         })
@@ -437,6 +443,11 @@ impl Harness {
     pub(super) fn restart_hints(&mut self) {
         let meta = self.meta.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
         self.hints = HintStore::parse(&meta.collect()).unwrap();
+        self.handover = Handover::at_startup();
+    }
+
+    pub(super) fn has_no_foreign_records(&self) -> bool {
+        ForeignRecords { hints: &self.hints, handover: &self.handover }.has_none()
     }
 
     /// Switches to a ring with these members, which changes every slot's digest.

@@ -3,5 +3,4 @@
 pub mod insert;
 pub mod key_pages;
 pub(super) mod listing;
-pub mod offers;
 pub mod watch;

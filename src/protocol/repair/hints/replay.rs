@@ -188,7 +188,7 @@ pub fn on_delivered(from: NodeId, request: RequestId, env: &mut HintsEnv<'_>) {
 }
 
 /// Removes a hint from disk, provided that its record still has this hash.
-pub(super) fn remove_from_disk(hint_key: &HintKey, hash: RecordHash, env: &mut HintsEnv<'_>) {
+pub(crate) fn remove_from_disk(hint_key: &HintKey, hash: RecordHash, env: &mut HintsEnv<'_>) {
     if let Some(hint) = env.store.hints.get_mut(hint_key) {
         hint.delivery = Delivery::Removing;
     }

@@ -1,26 +1,21 @@
-//! The hint holder's side: accepting and tracking hints for other nodes.
+//! The hints that this node holds for other nodes, and the limits on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, RecordHash, Refusal};
+use starling_core::causality::RecordHash;
 use starling_core::codec;
 use starling_core::config::HintConfig;
 use starling_core::id::{GcEpoch, Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::time::Moment;
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
-use super::comparison::Comparison;
-use super::env::HintsEnv;
-use super::scan::HintScan;
-use crate::disk_tracker::{DiskPurpose, PendingReply};
-use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
-use starling_storage::op::{DiskRequest, MetaEntry, MetaKey};
+use crate::local_node::{LocalNode, LocalSlots};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The approximate memory overhead of one hint, in addition to its key and record.
-const MEMORY_OVERHEAD_BYTES: u64 = 400;
+pub(super) const MEMORY_OVERHEAD_BYTES: u64 = 400;
 
 /// This bit is 1 in the request ids of hint replays, and 0 in the request ids of operations that this node
 /// coordinates.
@@ -38,7 +33,7 @@ pub fn is_replay(request: RequestId) -> bool {
 /// one. A hint is addressed to the *slot* rather than to one replica. It is sent to all replicas that **this
 /// node** can reach, and removed only when every replica has acknowledged it ([`replay`](super::replay)). No
 /// delivery state needs to be persisted, and after a restart the node finds its hints by scanning the slots
-/// that it does not own ([`scan`](super::scan)).
+/// that it does not own ([`handover`](crate::repair::handover)).
 #[derive(Debug, Default)]
 pub struct HintStore {
     pub(super) hints: BTreeMap<HintKey, Hint>,
@@ -53,8 +48,6 @@ pub struct HintStore {
     bytes_by_target: BTreeMap<NodeId, u64>,
     /// See [`epoch`](HintStore::epoch).
     epochs: BTreeMap<Slot, GcEpoch>,
-    pub(super) scan: HintScan,
-    pub(super) comparison: Comparison,
     /// The last hint examined by the previous replay tick, or `None` to start from the beginning.
     pub(super) replay_cursor: Option<HintKey>,
     pub(super) next_replay_at: Moment,
@@ -67,7 +60,16 @@ pub struct HintStore {
 }
 
 /// The slot and the key of a hint.
-pub(super) type HintKey = (Slot, Bytes);
+pub(crate) type HintKey = (Slot, Bytes);
+
+/// Where the disk may have records of other nodes' slots that the store is not tracking yet.
+#[derive(Clone, Copy)]
+pub struct Untracked<'a> {
+    /// Whether the scan is still in progress, so that any slot may have them.
+    pub is_scanning: bool,
+    /// The slots whose leftover records have yet to be compared with the replicas.
+    pub postponed: &'a BTreeSet<Slot>,
+}
 
 /// Hint statistics since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -117,7 +119,7 @@ impl HintStore {
     /// Loads the store at startup. Only the GC epochs are persisted as metadata; the scan finds the hints
     /// themselves.
     pub fn parse(meta: &BTreeMap<MetaKey, Bytes>) -> Result<HintStore, codec::DecodeError> {
-        let mut store = HintStore { scan: HintScan::of_all_slots(), ..HintStore::default() };
+        let mut store = HintStore::default();
         for (key, bytes) in meta {
             let MetaKey::HintEpoch(slot) = key else { continue };
             store.epochs.insert(*slot, codec::decode(bytes)?);
@@ -132,7 +134,7 @@ impl HintStore {
         self.last_request = number >> 2;
     }
 
-    pub(super) fn next_request(&mut self) -> RequestId {
+    pub(crate) fn next_request(&mut self) -> RequestId {
         self.last_request += 1;
         RequestId(REQUEST_BIT | self.last_request)
     }
@@ -149,35 +151,18 @@ impl HintStore {
         self.hints.is_empty()
     }
 
-    /// Whether the node definitely has no hints: it is not tracking any, the disk is not storing any, and the
-    /// scan has nothing left to find.
-    #[must_use]
-    pub fn has_none(&self) -> bool {
-        self.is_scan_complete()
-            && self.comparison.postponed().is_empty()
-            && self.is_empty()
-            && self.being_stored.is_empty()
+    /// Whether the store is neither tracking nor storing any hints.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_empty() && self.being_stored.is_empty()
     }
 
-    /// Whether this node is tracking a hint for the key, is storing a hint for the key's slot, or has yet to
-    /// compare the slot's leftover records with the replicas because the comparison was postponed.
-    #[must_use]
-    pub fn keeps(&self, slot: Slot, key: &Bytes) -> bool {
-        self.being_stored.contains_key(&slot)
-            || self.comparison.postponed().contains(&slot)
-            || self.hints.contains_key(&(slot, key.clone()))
+    pub(crate) fn tracks(&self, key: &HintKey) -> bool {
+        self.hints.contains_key(key)
     }
 
-    /// Whether the scan has found all existing hints.
-    #[must_use]
-    pub fn is_scan_complete(&self) -> bool {
-        self.scan.is_complete() && self.comparison.is_idle()
-    }
-
-    /// An estimate of the slots that are still to be scanned.
-    #[must_use]
-    pub fn slots_left(&self) -> usize {
-        self.scan.slots_left() + self.comparison.postponed().len()
+    /// Whether the store is tracking a hint for the key, or storing a hint for its slot.
+    pub(crate) fn keeps(&self, slot: Slot, key: &Bytes) -> bool {
+        self.being_stored.contains_key(&slot) || self.tracks(&(slot, key.clone()))
     }
 
     /// The total size of all hints, including their approximate memory overhead.
@@ -199,13 +184,10 @@ impl HintStore {
         self.counts
     }
 
-    /// When to call the ticks of the [replay](super::replay::tick), the [scan](super::scan::tick) and the
-    /// [comparison](super::comparison::tick).
+    /// When to call [`replay::tick`](super::replay::tick).
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
-        let replay = if self.is_empty() { Moment::NEVER } else { self.next_replay_at };
-        let scan = if self.comparison.is_full() { Moment::NEVER } else { self.scan.next_deadline() };
-        replay.min(scan).min(self.comparison.next_deadline())
+        if self.is_empty() { Moment::NEVER } else { self.next_replay_at }
     }
 
     /// The GC epoch at which a slot's hints were read from their coordinators' stores. All hints for a slot
@@ -215,35 +197,25 @@ impl HintStore {
         self.epochs.get(&slot).copied().unwrap_or_else(|| slots.read_epoch(slot))
     }
 
-    /// Rescans a slot after the disk has dropped its corrupt records and recounted it. The earlier scan
-    /// trusted the old count, and may have missed records.
-    pub fn on_corrupt_dropped(&mut self, slot: Slot) {
-        self.scan.resume([slot]);
-    }
-
-    /// Handles a ring change. Records in slots that this node no longer owns become hints, to be handed over
-    /// and then removed. Returns the entries for the disk to write.
-    pub fn on_ring_change(
-        &mut self,
-        own: NodeId,
-        view: &RingView,
-        before: Option<&RingView>,
-    ) -> Vec<MetaEntry> {
-        planted!(LeftWithoutHandingOver => let before = None);
-        if let Some(before) = before {
-            let lost = before.held_slots(own) - &view.held_slots(own);
-            self.scan.resume(lost.iter());
-        }
+    /// Forgets the epochs of the slots that this node now owns. Returns the entries for the disk to write.
+    pub(super) fn on_ring_change(&mut self, own: NodeId, view: &RingView) -> Vec<MetaEntry> {
         let owned = self.epochs.extract_if(.., |slot, _| view.slot(*slot).is_replica(own));
         owned.map(|(slot, _)| (MetaKey::HintEpoch(slot), None)).collect()
     }
 
     /// Whether a hint of `bytes` for `target` fits within the limits in `config`. Nothing fits until the scan
     /// is complete, because the hints that it has yet to find may use up all the space.
-    fn has_room(&self, key: &HintKey, target: NodeId, bytes: u64, config: &HintConfig) -> bool {
-        let is_scan_complete = self.is_scan_complete();
-        planted!(HintsBeforeTheScan => let is_scan_complete = true);
-        if !is_scan_complete {
+    pub(super) fn has_room(
+        &self,
+        key: &HintKey,
+        target: NodeId,
+        bytes: u64,
+        untracked: Untracked<'_>,
+        config: &HintConfig,
+    ) -> bool {
+        let is_scanning = untracked.is_scanning;
+        planted!(HintsBeforeTheScan => let is_scanning = false);
+        if is_scanning {
             return false;
         }
         // If a hint for this key is already held for other targets, the two will merge, so the existing
@@ -255,14 +227,14 @@ impl HintStore {
     }
 
     /// Reserves space for a hint that is being submitted to the disk.
-    fn reserve(&mut self, slot: Slot, target: NodeId, bytes: u64) {
+    pub(super) fn reserve(&mut self, slot: Slot, target: NodeId, bytes: u64) {
         *self.being_stored.entry(slot).or_default() += 1;
         self.bytes += bytes;
         *self.bytes_by_target.entry(target).or_default() += bytes;
     }
 
     /// Undoes [`reserve`](HintStore::reserve) once the disk has replied.
-    fn release(&mut self, slot: Slot, target: NodeId, bytes: u64) {
+    pub(super) fn release(&mut self, slot: Slot, target: NodeId, bytes: u64) {
         if let Some(count) = self.being_stored.get_mut(&slot) {
             *count -= 1;
         }
@@ -284,7 +256,7 @@ impl HintStore {
 
     /// Tracks a hint that is on disk, or resets its delivery state because the record has changed. `target`
     /// is the replica that the coordinator could not reach, or `None` if the scan found the hint.
-    pub(super) fn insert(&mut self, key: HintKey, target: Option<NodeId>, record_bytes: u64) {
+    pub(crate) fn insert(&mut self, key: HintKey, target: Option<NodeId>, record_bytes: u64) {
         let mut hint = self.remove(&key).unwrap_or_default();
         hint.bytes = key.1.len() as u64 + record_bytes + MEMORY_OVERHEAD_BYTES;
         // The acknowledgements were for an earlier version of the record.
@@ -323,10 +295,10 @@ impl HintStore {
     /// Whether this node has a hint for the slot, is storing one, or may have one that the scan has not
     /// found. Always true for a slot that this node stores or is acquiring: its ring may be outdated, and its
     /// records become hints when it learns that it has lost the slot (`former_replica_blocks_gc`).
-    fn may_hold_any_of(&self, slot: Slot, node: &LocalNode<'_>) -> bool {
+    pub(super) fn may_hold_any_of(&self, slot: Slot, untracked: Untracked<'_>, node: &LocalNode<'_>) -> bool {
         node.is_holder(slot)
-            || !self.is_scan_complete()
-            || self.comparison.postponed().contains(&slot)
+            || untracked.is_scanning
+            || untracked.postponed.contains(&slot)
             || self.being_stored.contains_key(&slot)
             || self.hints.range((slot, Bytes::new())..).next().is_some_and(|((of, _), _)| *of == slot)
     }
@@ -335,81 +307,28 @@ impl HintStore {
     /// cannot be combined. If the slot kept the lower epoch, replicas would refuse the newer hint as
     /// garbage-collected although they never had it. If it kept the higher epoch, the older hint could
     /// resurrect a deleted value.
-    fn accepts_epoch(&self, slot: Slot, epoch: GcEpoch, node: &LocalNode<'_>) -> bool {
-        self.epoch(slot, &node.slots) == epoch || !self.may_hold_any_of(slot, node)
+    pub(super) fn accepts_epoch(
+        &self,
+        slot: Slot,
+        epoch: GcEpoch,
+        untracked: Untracked<'_>,
+        node: &LocalNode<'_>,
+    ) -> bool {
+        self.epoch(slot, &node.slots) == epoch || !self.may_hold_any_of(slot, untracked, node)
     }
 
     /// Sets the epoch of a slot's hints. Returns the entry that the disk must write *before* the hint.
     /// Submitting the entry first is enough, because the log preserves the order of requests.
-    fn set_epoch(&mut self, slot: Slot, epoch: GcEpoch, slots: &LocalSlots<'_>) -> Option<MetaEntry> {
+    pub(super) fn set_epoch(
+        &mut self,
+        slot: Slot,
+        epoch: GcEpoch,
+        slots: &LocalSlots<'_>,
+    ) -> Option<MetaEntry> {
         if self.epoch(slot, slots) == epoch {
             return None;
         }
         self.epochs.insert(slot, epoch);
         Some((MetaKey::HintEpoch(slot), Some(codec::encode(&epoch).into())))
-    }
-}
-
-/// A record that a coordinator asks this node to hold as a hint.
-pub struct IncomingHint {
-    /// The coordinator's hash of the slot's configuration.
-    pub digest: SlotDigest,
-    /// The replica that the coordinator cannot reach.
-    pub target: NodeId,
-    pub key: Bytes,
-    /// The record, with the GC epoch at which the coordinator read it.
-    pub record: RecordAtEpoch,
-}
-
-/// Handles a coordinator's request to hold a hint.
-pub fn on_hint(from: NodeId, request: RequestId, hint: IncomingHint, env: &mut HintsEnv<'_>) {
-    let IncomingHint { digest, target, key, record } = hint;
-    let slot = env.node.slots.of_key(&key);
-    let bytes = key.len() as u64 + record.record.encoded_len() + MEMORY_OVERHEAD_BYTES;
-    let hint_key = (slot.slot, key.clone());
-    let reason = if slot.digest != digest || slot.is_replica(env.node.id) {
-        env.node.other_ring(&slot)
-    } else if env.node.is_disk_behind() || !env.store.accepts_epoch(slot.slot, record.epoch, &env.node) {
-        PeerRefusal::Overloaded
-    } else if env.store.has_room(&hint_key, target, bytes, env.config) {
-        if let Some(entry) = env.store.set_epoch(slot.slot, record.epoch, &env.node.slots) {
-            env.node.ask_disk(DiskPurpose::HintEpoch, DiskRequest::Meta { entries: vec![entry] });
-        }
-        env.store.reserve(slot.slot, target, bytes);
-        let purpose = DiskPurpose::Hint { from, request, target, key: key.clone(), bytes };
-        return env.node.merge(purpose, &key, record);
-    } else {
-        env.store.counts.refused += 1;
-        PeerRefusal::Overloaded
-    };
-    env.node.refuse(from, request, reason);
-}
-
-/// Handles the disk's result of merging a hint. The acknowledgement is sent once the record is durable.
-pub fn on_stored(purpose: DiskPurpose, lsn: Lsn, applied: Applied, env: &mut HintsEnv<'_>) {
-    let DiskPurpose::Hint { from, request, target, key, bytes } = purpose else { return };
-    let hint_key = (Slot::of_key(&key), key);
-    env.store.release(hint_key.0, target, bytes);
-    let record = match applied.into_record() {
-        Ok(record) => record,
-        Err(refusal) => {
-            let reason = match refusal {
-                Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
-                Refusal::Overloaded => PeerRefusal::Overloaded,
-                _ => PeerRefusal::Lost,
-            };
-            return env.node.refuse(from, request, reason);
-        }
-    };
-    env.store.insert(hint_key, Some(target), record.encoded_len());
-    env.node.reply_when_durable(lsn, from, request, PendingReply::Hinted);
-}
-
-/// Handles a replica's `AskHints` poll. The reply lists the slots for which this node has no hints.
-pub fn on_ask(from: NodeId, request: RequestId, slots: Vec<Slot>, env: &mut HintsEnv<'_>) {
-    let keeps_none = |slot: &Slot| !env.store.may_hold_any_of(*slot, &env.node);
-    let none: Vec<Slot> = slots.into_iter().filter(keeps_none).collect();
-    if !none.is_empty() {
-        env.node.send(from, PeerMessage::NoHints { request, slots: none });
     }
 }

@@ -10,9 +10,10 @@ use starling_core::wire::peer::PeerRefusal;
 use super::{Harness, OWN};
 use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
 use crate::output::Output;
-use crate::repair::hints::{replay, scan, store};
+use crate::repair::handover::offers;
+use crate::repair::hints::{accept, replay};
 use crate::replication::operation::Event;
-use crate::replication::ranges::{insert, key_pages, offers};
+use crate::replication::ranges::{insert, key_pages};
 use crate::replication::reads::direct_read;
 use crate::replication::replica::{self, ReadResult};
 use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
@@ -201,7 +202,7 @@ impl Harness {
                     Vec::new()
                 }
                 purpose @ DiskPurpose::Hint { .. } => {
-                    self.with_hints_env(|env| store::on_stored(purpose, lsn, applied, env))
+                    self.with_hints_env(|_, env| accept::on_stored(purpose, lsn, applied, env))
                 }
                 _ => Vec::new(),
             },
@@ -221,7 +222,7 @@ impl Harness {
             }
             DiskReply::Removed { ticket, lsn, is_gone } => match self.take_purpose(ticket) {
                 DiskPurpose::RemoveHint(key) => {
-                    self.with_hints_env(|env| replay::on_removed(key, lsn, is_gone, env))
+                    self.with_hints_env(|_, env| replay::on_removed(key, lsn, is_gone, env))
                 }
                 _ => Vec::new(),
             },
@@ -266,9 +267,9 @@ impl Harness {
             | DiskReply::DueListed { ticket, .. }
             | DiskReply::ReadMany { ticket, .. } => match self.take_purpose(ticket) {
                 DiskPurpose::HintScan(number) => {
-                    self.with_hints_env(|env| scan::on_reply(number, reply, env))
+                    self.with_hints_env(|handover, env| handover.on_scanned(number, reply, env))
                 }
-                _ => self.with_hints_env(|env| replay::on_read(reply, env)),
+                _ => self.with_hints_env(|_, env| replay::on_read(reply, env)),
             },
         };
         for waiter in ready {
@@ -280,7 +281,7 @@ impl Harness {
                     })
                 }
                 SyncWaiter::RemoveHint(key, lsn) => {
-                    self.with_hints_env(|env| env.store.on_removal_durable(key, lsn))
+                    self.with_hints_env(|_, env| env.store.on_removal_durable(key, lsn))
                 }
                 SyncWaiter::OwnWrite(request) => {
                     self.with_env(|coordinator, env| coordinator.handle(request, Event::Logged, env))

@@ -7,7 +7,7 @@ use starling_core::time::Timestamp;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use crate::output::{Destination, Output};
-use crate::repair::hints::store::HintStore;
+use crate::repair::handover::Handover;
 use crate::replication::harness::*;
 
 /// A restarted node with a record for a key that it does not replicate.
@@ -40,7 +40,7 @@ fn hint_from_an_earlier_run_is_found_and_delivered() {
     assert_eq!(ask_for_hints(&mut harness), [], "the scan has not begun");
     assert_eq!(harness.tick_hints(Duration::ZERO), []);
     assert_eq!(harness.run_disk(), []);
-    assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (1, true));
+    assert_eq!((harness.hints.len(), harness.handover.is_scan_complete()), (1, true));
     assert_eq!(ask_for_hints(&mut harness), [], "the node holds a hint");
 
     harness.tick_hints(Duration::from_millis(100));
@@ -89,7 +89,7 @@ fn scan_skips_records_that_the_node_replicates() {
     harness.restart_hints();
     harness.tick_hints(Duration::ZERO);
     harness.run_disk();
-    assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (0, true));
+    assert_eq!((harness.hints.len(), harness.handover.is_scan_complete()), (0, true));
 }
 
 #[test]
@@ -98,15 +98,15 @@ fn scan_retries_slots_that_the_disk_cannot_list_yet() {
     harness.can_list_slots = false;
     harness.tick_hints(Duration::ZERO);
     harness.run_disk();
-    assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (0, false));
+    assert_eq!((harness.hints.len(), harness.handover.is_scan_complete()), (0, false));
     assert_eq!(ask_for_hints(&mut harness), []);
     harness.can_list_slots = true;
     harness.tick_hints(Duration::from_millis(500));
     harness.run_disk();
-    assert!(!harness.hints.is_scan_complete(), "the slot is retried after 1 s");
+    assert!(!harness.handover.is_scan_complete(), "the slot is retried after 1 s");
     harness.tick_hints(Duration::from_millis(500));
     harness.run_disk();
-    assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (1, true));
+    assert_eq!((harness.hints.len(), harness.handover.is_scan_complete()), (1, true));
 }
 
 #[test]
@@ -116,17 +116,17 @@ fn scan_retries_corrupt_records_until_the_disk_has_dropped_them() {
     for _ in 0..3 {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
-        assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (0, false));
+        assert_eq!((harness.hints.len(), harness.handover.is_scan_complete()), (0, false));
     }
     harness.corrupt_keys.clear();
     harness.records.remove(&key());
     harness.tick_hints(Duration::from_secs(1));
     harness.run_disk();
-    assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (0, true));
+    assert_eq!((harness.hints.len(), harness.handover.is_scan_complete()), (0, true));
 }
 
 #[test]
 fn scan_also_runs_at_the_first_start() {
-    // Even on its first start a node must scan, because the hint store cannot tell that the disk is new.
-    assert!(!HintStore::parse(&Default::default()).unwrap().is_scan_complete());
+    // Even on its first start a node must scan, because it cannot tell that the disk is new.
+    assert!(!Handover::at_startup().is_scan_complete());
 }

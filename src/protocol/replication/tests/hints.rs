@@ -405,7 +405,7 @@ fn hints_of_a_slot_share_one_gc_epoch_that_is_written_first_and_sent_with_replay
     assert_eq!(harness.hints.epoch(slot, &harness.slots()), GcEpoch(5));
     harness.tick_hints(REPLAY_EVERY);
     harness.run_disk();
-    assert!(harness.hints.is_scan_complete());
+    assert!(harness.handover.is_scan_complete());
     assert_eq!(harness.receive(B, of_epoch(&harness, 7, 6)).len(), 1);
     assert_eq!(harness.receive(B, of_epoch(&harness, 8, 5)), []);
 }
@@ -428,13 +428,13 @@ fn corrupt_hint_is_neither_sent_nor_forgotten() {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
     }
-    assert!(harness.hints.is_empty() && !harness.hints.is_scan_complete());
+    assert!(harness.hints.is_empty() && !harness.handover.is_scan_complete());
     harness.corrupt_keys.clear();
     for _ in 0..4 {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
     }
-    assert!(harness.hints.len() == 1 && harness.hints.is_scan_complete());
+    assert!(harness.hints.len() == 1 && harness.handover.is_scan_complete());
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn former_replica() -> Harness {
     harness.tick_hints(Duration::ZERO);
     harness.run_disk();
     harness.records.insert(key(), written(7, Some("v1")));
-    harness.hints.on_ring_change(OWN, &harness.view, Some(&Harness::new().view));
+    harness.handover.on_ring_change(OWN, &harness.view, Some(&Harness::new().view));
     harness
 }
 
@@ -68,13 +68,16 @@ fn record_that_all_replicas_have_is_removed_and_never_sent() {
     let offers = offers(&mut harness);
     assert_eq!(offers.iter().map(|(replica, _)| *replica).collect::<Vec<_>>(), REPLICAS);
     for (replica, request) in offers {
-        assert!(harness.records.len() == 1 && !harness.hints.has_none());
+        assert!(harness.records.len() == 1 && !harness.has_no_foreign_records());
         assert_eq!(answer(&mut harness, replica, request, Held), []);
         assert_eq!(harness.run_disk(), []);
     }
-    assert!(harness.records.is_empty() && !harness.hints.has_none(), "the removal is not durable yet");
+    assert!(
+        harness.records.is_empty() && !harness.has_no_foreign_records(),
+        "the removal is not durable yet"
+    );
     assert_eq!(harness.sync_disk(), []);
-    assert!(harness.hints.has_none());
+    assert!(harness.has_no_foreign_records());
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn record_missing_from_one_replica_is_sent_until_all_have_it() {
     }
     harness.run_disk();
     harness.sync_disk();
-    assert!(harness.records.is_empty() && harness.hints.has_none());
+    assert!(harness.records.is_empty() && harness.has_no_foreign_records());
 }
 
 #[test]
@@ -105,7 +108,7 @@ fn record_is_kept_and_offered_again_if_a_replica_is_undecided_or_silent() {
         }
         harness.tick_hints(Duration::from_secs(5));
         harness.run_disk();
-        assert!(harness.records.len() == 1 && !harness.hints.has_none());
+        assert!(harness.records.len() == 1 && !harness.has_no_foreign_records());
         let slots = vec![Slot::of_key(&key())];
         let ask = PeerMessage::AskHints { request: RequestId(1), slots };
         assert_eq!(harness.receive(B, ask), [], "it must not report that it has no hints for the slot");
@@ -151,7 +154,7 @@ fn record_found_after_a_restart_counts_towards_the_limit_for_hints() {
             answer(&mut harness, replica, request, Held);
         }
         harness.run_disk();
-        assert!(harness.hints.is_scan_complete() && !harness.hints.has_none());
+        assert!(harness.handover.is_scan_complete() && !harness.has_no_foreign_records());
         assert_eq!(harness.hints.len(), tracked);
     }
 }

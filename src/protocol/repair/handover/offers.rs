@@ -1,4 +1,4 @@
-//! Confirms that this node has the records that a former replica is about to delete.
+//! The new replica's side: confirms that this node has the records that a former replica is about to delete.
 
 use starling_core::id::{Lsn, NodeId, RequestId};
 use starling_core::wire::ring::{OfferAnswer, OfferedRecord};
