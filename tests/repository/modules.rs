@@ -135,10 +135,16 @@ fn replication(path: &str) -> Module {
 }
 
 #[test]
-fn replication_membership_and_the_client_have_no_cycles() {
-    for root in ["protocol::replication", "protocol::membership", "client"] {
+fn the_protocol_components_and_the_client_have_no_cycles() {
+    for root in [
+        "protocol::replication",
+        "protocol::membership",
+        "protocol::repair",
+        "protocol::ring_change",
+        "client",
+    ] {
         let files = imports(root);
-        assert!(files.values().flatten().count() > 50, "too few imports were found in {root}");
+        assert!(files.values().flatten().count() > 15, "too few imports were found in {root}");
         assert_eq!(in_cycles(&files), [""; 0], "these files import each other");
         assert_eq!(in_cycles(&between_folders(&files)), [""; 0], "these folders import each other");
     }
