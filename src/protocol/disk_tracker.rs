@@ -1,8 +1,8 @@
 //! Tracks disk requests in flight, and the work that is waiting for the log to be synced.
 //!
-//! Most disk work completes in two steps. The disk first replies with a result, which is routed by the
-//! request's [`DiskPurpose`]. If the result must be durable before anyone sees it, the handler then registers
-//! a [`SyncWaiter`], which is released when the log has been synced far enough.
+//! Most disk work completes in two steps. The disk first replies with a result, which goes to the
+//! component that the request's [`DiskPurpose`] names. If the result must be durable before anyone sees it, the
+//! component then registers a [`SyncWaiter`], which is released when the log has been synced far enough.
 
 use std::collections::VecDeque;
 
@@ -20,28 +20,19 @@ use starling_core::wire::peer::Purpose;
 use starling_core::wire::ring::OfferAnswer;
 
 use crate::output::Output;
-use starling_storage::op::{DiskRequest, HashedRecord, MetaEntry, Ticket};
+use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, MetaEntry, Ticket};
 
-/// Why a disk request was made. Determines which handler receives the reply.
+/// Why a disk request was made. Determines which component receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskPurpose {
     /// A local write for an operation that this node coordinates.
     Operation(RequestId),
     /// A local read for an operation that this node coordinates, with the key's slot.
     OwnRead(RequestId, Slot),
-    /// A coordinator sent a record to merge.
-    Replicate(PendingReplicate),
-    /// A coordinator asked for a record.
-    Fetch {
-        from: NodeId,
-        request: RequestId,
-        /// The slot of the key.
-        slot: Slot,
-    },
-    /// A digest read: a coordinator asked for a record, unless it matches the coordinator's hash.
-    FetchUnlessEqual(NodeId, FetchUnlessEqual),
-    /// A client's direct read.
-    DirectRead(PendingDirectRead),
+    Replica(ReplicaPurpose),
+    Hints(HintPurpose),
+    /// A step of the [handover](crate::repair::handover)'s scan, with its number.
+    Scan(u64),
     /// A former replica asked whether this node already has some of its leftover records.
     Offer {
         from: NodeId,
@@ -49,6 +40,29 @@ pub enum DiskPurpose {
         /// For each record, whether this node can give a definite answer. If not, it replies `Unknown`.
         is_authoritative: Vec<bool>,
     },
+    /// An anti-entropy request, with the caller's token.
+    AntiEntropy(u64),
+    /// A tombstone GC request, with the caller's token.
+    Gc(u64),
+    /// Drops the corrupt records of a slot, so that the slot can be rebuilt.
+    DropCorrupt(Slot),
+    /// Writes metadata; see [`DiskTracker::persist`]. Boxed, because a waiter is much larger than a purpose.
+    Persist(Box<SyncWaiter>),
+    /// A write that nothing waits for: a repair of the local replica, or [metadata](DiskTracker::write_meta).
+    Unawaited,
+}
+
+/// The request that a replica is serving.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaPurpose {
+    /// A coordinator sent a record to merge.
+    Replicate(PendingReplicate),
+    /// A coordinator asked for the record of a key in `slot`.
+    Fetch { from: NodeId, request: RequestId, slot: Slot },
+    /// A digest read: a coordinator asked for a record, unless it matches the coordinator's hash.
+    FetchUnlessEqual(NodeId, FetchUnlessEqual),
+    /// A client's direct read.
+    DirectRead(PendingDirectRead),
     /// The coordinator of a bulk insert, which may be this node, asks which keys are absent.
     Probe {
         from: NodeId,
@@ -58,8 +72,7 @@ pub enum DiskPurpose {
     },
     /// A record of a bulk insert that another node coordinates.
     Insert {
-        /// Identifies the [pending
-        /// acknowledgement](crate::replication::state::WriteState::insert_acks).
+        /// Identifies the [pending acknowledgement](crate::replication::state::WriteState::insert_acks).
         number: u64,
         /// The record's index in its message.
         place: usize,
@@ -69,41 +82,32 @@ pub enum DiskPurpose {
     ListKeys { from: NodeId, request: RequestId, digest: SlotDigest, gaps: SlotSet },
     /// A coordinator, which may be this node, is reading the change history for a watch.
     History { from: NodeId, request: RequestId },
-    /// Read repair of the local replica. Nothing waits for it.
-    Repair,
-    /// An anti-entropy request, with the caller's token.
-    AntiEntropy(u64),
-    /// Writes metadata; see [`DiskTracker::persist`]. Boxed, because a waiter is much larger than a purpose.
-    Persist(Box<SyncWaiter>),
-    /// A tombstone GC request, with the caller's token.
-    Gc(u64),
-    /// Drops the corrupt records of a slot, so that the slot can be rebuilt.
-    DropCorrupt(Slot),
-    /// Adds a node to a slot's durable [hint-holder list](crate::repair::hints::holders::HintHolders). The
-    /// operation sends the hint once the entry is durable.
-    AddHintHolder(Slot, NodeId, RequestId),
-    /// Any other update of the hint-holder list, such as removing holders or listing all members as possible
-    /// holders after a disk loss. Also used for other metadata writes that nothing waits for.
-    RemoveHintHolders,
-    /// A coordinator sent a hint for an unreachable replica.
-    Hint {
-        from: NodeId,
-        request: RequestId,
-        /// The replica that the hint is for.
-        target: NodeId,
-        key: Bytes,
-        /// The bytes that the [hint store](crate::repair::hints::store::HintStore) has reserved for the hint.
-        bytes: u64,
-    },
-    /// Persists a hint's GC epoch. Nothing waits for this write: it precedes the hint in the log, so syncing
-    /// the hint also syncs the epoch.
-    HintEpoch,
-    /// Scans the slots that this node does not own, to find hints stored before a restart.
-    HintScan(u64),
+}
+
+/// What a hint holder is doing with a hint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HintPurpose {
+    Store(PendingHint),
     /// Reads a hint in order to replay it.
-    ReadHint,
-    /// Removes a hint that all replicas have acknowledged.
-    RemoveHint(Bytes),
+    Read,
+    /// Removes the hint for this key, which all replicas have acknowledged.
+    Remove(Bytes),
+}
+
+/// The disk's reply is not of the kind that its request calls for, or matches no request. Either is a bug.
+#[derive(Debug)]
+pub struct UnexpectedReply;
+
+/// A coordinator's hint that the disk is merging.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingHint {
+    pub from: NodeId,
+    pub request: RequestId,
+    /// The replica that the hint is for.
+    pub target: NodeId,
+    pub key: Bytes,
+    /// The bytes that the [hint store](crate::repair::hints::store::HintStore) has reserved for the hint.
+    pub bytes: u64,
 }
 
 /// A coordinator's record that the disk is merging.
@@ -184,15 +188,7 @@ pub enum PendingReply {
 /// Work to resume once the log is synced up to a given position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncWaiter {
-    /// An operation that this node coordinates is waiting for its local write to become durable.
-    OwnWrite(RequestId),
-    /// An operation that this node coordinates is waiting for the record that it read locally to become
-    /// durable.
-    OwnRead(RequestId, Reply),
-    /// A request's sender is waiting for this reply. For a listing or a bulk insert, that may be this node.
-    Reply(NodeId, RequestId, PendingReply),
-    /// A direct read is waiting for the record that it read to become durable.
-    DirectRead(PendingDirectRead, HashedRecord),
+    Replication(ReplicationWaiter),
     /// The node may use its new incarnation and actor, at startup or when it replaces its actor.
     Start(Actor),
     /// Resumes membership, with its token.
@@ -208,10 +204,30 @@ pub enum SyncWaiter {
     CorruptDropped(Slot),
     /// Recovery waits for the [slot table](crate::slots::table::SlotTable).
     SlotTable,
-    /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::AddHintHolder`].
-    AddHintHolder(Slot, NodeId, RequestId),
-    /// A hint was removed; see [`DiskPurpose::RemoveHint`].
+    /// The hint for this key was removed at this position.
     RemoveHint(Bytes, Lsn),
+}
+
+/// The part of a read or write that is waiting for the log to be synced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicationWaiter {
+    /// An operation that this node coordinates is waiting for its local write.
+    OwnWrite(RequestId),
+    /// An operation that this node coordinates is waiting for the record that it read locally.
+    OwnRead(RequestId, Reply),
+    /// A request's sender is waiting for this reply. For a listing or a bulk insert, that may be this node.
+    Reply(NodeId, RequestId, PendingReply),
+    /// A direct read is waiting for the record that it read.
+    DirectRead(PendingDirectRead, HashedRecord),
+    /// An operation sends a hint to a fallback node once that node is durably on the slot's
+    /// [hint-holder list](crate::repair::hints::holders::HintHolders).
+    AddHintHolder(Slot, NodeId, RequestId),
+}
+
+impl From<ReplicationWaiter> for SyncWaiter {
+    fn from(waiter: ReplicationWaiter) -> SyncWaiter {
+        SyncWaiter::Replication(waiter)
+    }
 }
 
 /// Disk requests in flight, and waiters for log positions that are not yet synced. The last synced position
@@ -242,7 +258,34 @@ impl DiskTracker {
         self.ask(DiskPurpose::Persist(Box::new(then)), DiskRequest::Meta { entries }, out);
     }
 
-    /// Removes the request with this ticket and returns its purpose; `None` if there is no such request.
+    /// Writes metadata entries, if there are any, without waiting for them. The log preserves the order of
+    /// requests, so they become durable no later than any write that follows.
+    pub fn write_meta(&mut self, entries: Vec<MetaEntry>, out: &mut Vec<Output>) {
+        if !entries.is_empty() {
+            self.ask(DiskPurpose::Unawaited, DiskRequest::Meta { entries }, out);
+        }
+    }
+
+    /// Removes the request that `reply` completes and returns its purpose; `None` if there is no such request.
+    pub fn take_purpose_of(&mut self, reply: &DiskReply) -> Option<DiskPurpose> {
+        match reply {
+            DiskReply::Applied { ticket, .. }
+            | DiskReply::Read { ticket, .. }
+            | DiskReply::ReadHash { ticket, .. }
+            | DiskReply::ReadMany { ticket, .. }
+            | DiskReply::Removed { ticket, .. }
+            | DiskReply::Compared { ticket, .. }
+            | DiskReply::Sums { ticket, .. }
+            | DiskReply::Listed { ticket, .. }
+            | DiskReply::DueListed { ticket, .. }
+            | DiskReply::KeysListed { ticket, .. }
+            | DiskReply::History { ticket, .. }
+            | DiskReply::MetaApplied { ticket, .. }
+            | DiskReply::CorruptDropped { ticket, .. } => self.take_purpose(*ticket),
+            DiskReply::CorruptionFound { .. } | DiskReply::Durable { .. } => None,
+        }
+    }
+
     pub fn take_purpose(&mut self, ticket: Ticket) -> Option<DiskPurpose> {
         let at = self.requests.iter().position(|(known, _)| *known == ticket)?;
         self.requests.remove(at).map(|(_, purpose)| purpose)
@@ -255,11 +298,11 @@ impl DiskTracker {
 
     /// Returns the waiter immediately if the log is already synced up to `lsn`. Otherwise keeps it until
     /// [`synced`](DiskTracker::synced) releases it.
-    pub fn wait(&mut self, lsn: Lsn, waiter: SyncWaiter) -> Option<SyncWaiter> {
+    pub fn wait<W: Into<SyncWaiter>>(&mut self, lsn: Lsn, waiter: W) -> Option<W> {
         if self.is_durable(lsn) {
             return Some(waiter);
         }
-        self.waiters.push((lsn, waiter));
+        self.waiters.push((lsn, waiter.into()));
         None
     }
 
@@ -291,12 +334,12 @@ mod tests {
     fn purpose_of_a_ticket_is_returned_only_once() {
         let (mut tracker, mut out) = (DiskTracker::default(), Vec::new());
         let request = || DiskRequest::Meta { entries: Vec::new() };
-        tracker.ask(DiskPurpose::Repair, request(), &mut out);
+        tracker.ask(DiskPurpose::Unawaited, request(), &mut out);
         tracker.ask(DiskPurpose::Gc(7), request(), &mut out);
         assert_eq!(tracker.take_purpose(Ticket(2)), Some(DiskPurpose::Gc(7)));
         assert_eq!(tracker.take_purpose(Ticket(2)), None);
         assert_eq!(tracker.take_purpose(Ticket(3)), None);
-        assert_eq!((tracker.len(), tracker.take_purpose(Ticket(1))), (1, Some(DiskPurpose::Repair)));
+        assert_eq!((tracker.len(), tracker.take_purpose(Ticket(1))), (1, Some(DiskPurpose::Unawaited)));
         assert!(tracker.is_empty());
     }
 

@@ -15,7 +15,7 @@ use starling_core::wire::keys::KeysMessage;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
 use starling_core::wire::ring::RingMessage;
 
-use crate::disk_tracker::{DiskPurpose, DiskTracker, EqualReply, PendingReply, Reply, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, DiskTracker, EqualReply, PendingReply, ReplicationWaiter, Reply};
 use crate::membership::NodeTime;
 use crate::output::{Destination, Output};
 use crate::peers::Peers;
@@ -197,7 +197,7 @@ impl LocalNode<'_> {
         if self.disk.is_durable(lsn) {
             return self.reply(to, request, reply);
         }
-        self.disk.wait(lsn, SyncWaiter::Reply(to, request, reply));
+        self.disk.wait(lsn, ReplicationWaiter::Reply(to, request, reply));
     }
 
     /// Sends a reply whose contents are durable.

@@ -17,6 +17,7 @@
 //!
 //! | module | job |
 //! | --- | --- |
+//! | `disk` | passes disk replies and log syncs to the reads and writes that wait for them |
 //! | `coordinator` | starts operations, and delivers events to the ones in flight |
 //! | `counters`, `maps`, `registers`, `ranges` | the operations that Dynamo does not have |
 //! | `routing` | admits a request, or forwards it to a replica |
@@ -30,6 +31,7 @@
 mod answer;
 pub mod coordinator;
 mod counters;
+pub mod disk;
 pub mod env;
 mod get;
 #[cfg(test)]

@@ -338,7 +338,7 @@ impl World {
                         }
                     };
                     let mut effects = Vec::new();
-                    host.antientropy.on_disk(self.now, token, reply, &mut effects);
+                    host.antientropy.on_disk(self.now, token, reply, &mut effects).unwrap();
                     pending.extend(effects.into_iter().rev());
                 }
             }

@@ -53,14 +53,14 @@ impl Node {
     }
 
     /// Calls into anti-entropy and executes its effects.
-    pub(super) fn with_antientropy(
+    pub(super) fn with_antientropy<R>(
         &mut self,
         now: Now,
         out: &mut Vec<Output>,
-        call: impl FnOnce(&mut AntiEntropy, &Membership, &mut Vec<Effect>),
-    ) {
+        call: impl FnOnce(&mut AntiEntropy, &Membership, &mut Vec<Effect>) -> R,
+    ) -> R {
         let mut effects = Vec::new();
-        call(&mut self.antientropy, &self.membership, &mut effects);
+        let result = call(&mut self.antientropy, &self.membership, &mut effects);
         for effect in effects {
             match effect {
                 Effect::Send { to, mut message } => {
@@ -88,6 +88,7 @@ impl Node {
             }
         }
         self.finish_synchronisation(out);
+        result
     }
 
     /// Fills in the GC epochs of an outgoing message. Its records were read in the same step, so the current

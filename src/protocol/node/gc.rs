@@ -12,7 +12,7 @@ use starling_core::wire::gc::{GcMessage, GcState, GcWait, Obstacle};
 use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::{DiskPurpose, UnexpectedReply};
 use crate::output::{Notice, Output};
 use crate::repair::budget::LISTED_PER_KEY;
 use crate::repair::gc::{self, Collector, Effect, GcEnv};
@@ -72,7 +72,13 @@ impl Node {
     }
 
     /// Charges a slot scan to the repair budget, and passes the disk's reply to tombstone GC.
-    pub(super) fn on_gc_reply(&mut self, now: Now, token: u64, reply: DiskReply, out: &mut Vec<Output>) {
+    pub(super) fn on_gc_reply(
+        &mut self,
+        now: Now,
+        token: u64,
+        reply: DiskReply,
+        out: &mut Vec<Output>,
+    ) -> Result<(), UnexpectedReply> {
         let budget = self.antientropy.budget_mut();
         match &reply {
             DiskReply::DueListed { page: Some(page), .. } => {
@@ -88,7 +94,9 @@ impl Node {
             }
             _ => {}
         }
-        self.with_collector(now, out, |collector, env| collector.on_disk(token, reply, env));
+        let mut result = Ok(());
+        self.with_collector(now, out, |collector, env| result = collector.on_disk(token, reply, env));
+        result
     }
 
     /// Adopts another replica's GC epochs for the slots that this node is rebuilding or acquiring, because

@@ -1,5 +1,6 @@
 //! Connects slot recovery to the rest of the node.
 
+use starling_core::ring::slot::Slot;
 use starling_core::time::Now;
 
 use super::Node;
@@ -34,6 +35,14 @@ impl Node {
         self.with_recovery(now, out, |recovery, env, effects| {
             recovery.handle(now.monotonic, event, env, effects);
         });
+    }
+
+    /// Reports that the disk has dropped the corrupt records of a slot.
+    pub(super) fn on_corrupt_dropped(&mut self, now: Now, slot: Slot, dropped: u64, out: &mut Vec<Output>) {
+        let epochs = self.gc_table.newest(slot);
+        let is_shared = self.view.as_ref().is_none_or(|view| view.slot(slot).read_set().len() > 1);
+        let are_epochs_in_doubt = is_shared && epochs.raised > epochs.committed;
+        self.notify_recovery(now, Event::CorruptDropped { slot, dropped, are_epochs_in_doubt }, out);
     }
 
     /// Calls into recovery and executes its effects.
@@ -76,11 +85,7 @@ impl Node {
                 Effect::SuspectHintHolders(slots) => {
                     if let Some(view) = &self.view {
                         let entries = vec![self.handoff.holders.suspect_members(&slots, view)];
-                        self.disk_tracker.ask(
-                            DiskPurpose::RemoveHintHolders,
-                            DiskRequest::Meta { entries },
-                            out,
-                        );
+                        self.disk_tracker.write_meta(entries, out);
                     }
                 }
                 Effect::Rebuild { unreadable, rebuildable } => {

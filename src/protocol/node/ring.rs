@@ -11,12 +11,11 @@ use starling_core::wire::ring::RingMessage;
 use starling_core::wire::ring_request::RingRequest;
 
 use super::{Node, RunState};
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::SyncWaiter;
 use crate::output::{Notice, Output, Suspension};
 use crate::recovery::Event;
 use crate::repair::handover::offers;
 use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
-use starling_storage::op::DiskRequest;
 
 impl Node {
     /// The ring version in effect on this node; `None` until it belongs to a cluster.
@@ -67,9 +66,7 @@ impl Node {
             // Hints that this node holds for a gained slot become its own records (`hint_of_a_new_replica`).
             entries.extend(self.handoff.on_ring_change(own, ring, &view));
         }
-        if !entries.is_empty() {
-            self.disk_tracker.ask(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries }, out);
-        }
+        self.disk_tracker.write_meta(entries, out);
         self.antientropy.synchronise(now.monotonic, to_synchronise);
         self.pause_or_resume_copying(now, out);
         // This node may be regaining a slot that it once owned, wrote to, and then dropped. If it kept the

@@ -548,3 +548,17 @@ fn recoveries_that_know_nothing_of_each_other_can_be_told_apart() {
     let (incarnations, generations): (BTreeSet<_>, BTreeSet<_>) = (0..80).map(recover).unzip();
     assert_eq!((incarnations.len(), generations.len()), (80, 80));
 }
+
+#[test]
+fn disk_reply_that_matches_no_request_is_reported() {
+    let mut harness = Harness::serving();
+    let mut asked = Vec::new();
+    harness.node.disk_tracker.persist(Vec::new(), SyncWaiter::SlotTable, &mut asked);
+    let [Output::Disk { ticket, .. }] = asked[..] else { panic!("{asked:?}") };
+    // The first reply is of the wrong kind, and the second has a ticket that is no longer in flight.
+    for reply in [DiskReply::Listed { ticket, page: None }, DiskReply::MetaApplied { ticket, lsn: Lsn(0) }] {
+        let out = harness.handle(Input::Disk(reply));
+        assert!(matches!(out[..], [Output::Notice(Notice::Trouble(_))]), "{out:?}");
+    }
+    assert!(harness.node.is_serving());
+}

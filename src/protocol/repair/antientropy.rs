@@ -50,6 +50,7 @@ use super::comparison::tree::SlotSums;
 use super::rebuild::Rebuild;
 use super::rebuild::sender::{PullRequest, RebuildSenders};
 use super::rebuild::source::SlotComparison;
+use crate::disk_tracker::UnexpectedReply;
 use crate::peers::Peers;
 use crate::repair::budget::RepairBudget;
 use starling_storage::op::{DiskReply, Page, Stored};
@@ -479,18 +480,29 @@ impl AntiEntropy {
         }
     }
 
-    /// Handles any reply from the local disk other than a merge result. Unexpected replies are ignored.
-    pub fn on_disk(&mut self, now: Moment, token: Token, reply: DiskReply, out: &mut Vec<Effect>) {
+    /// Handles a reply from the local disk.
+    pub fn on_disk(
+        &mut self,
+        now: Moment,
+        token: Token,
+        reply: DiskReply,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), UnexpectedReply> {
         match reply {
+            DiskReply::Applied { applied, .. } => {
+                self.on_merged(now, token, applied, out);
+                return Ok(());
+            }
             DiskReply::Sums { first, last, sums, .. } => {
                 self.on_sums(now, token, SlotSums::new(first, last, sums), out);
             }
             DiskReply::Listed { page, .. } => self.on_page(now, token, page, out),
             DiskReply::ReadMany { found, .. } => self.on_read(now, token, found, out),
-            _ => {}
+            _ => return Err(UnexpectedReply),
         }
         self.serve_pulls(now, out);
         self.begin(now, out);
+        Ok(())
     }
 
     fn on_sums(&mut self, now: Moment, token: Token, sums: SlotSums, out: &mut Vec<Effect>) {

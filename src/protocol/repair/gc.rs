@@ -52,6 +52,7 @@ use self::reader::READ_BYTES;
 use self::round::{Round, Step};
 use self::sweep::Sweep;
 use super::hints::holders::HintHolders;
+use crate::disk_tracker::UnexpectedReply;
 use crate::peers::Peers;
 use crate::slots::table::{SlotStatus, SlotTable};
 use starling_storage::op::{DiskReply, DiskRequest};
@@ -575,9 +576,15 @@ impl Collector {
         out.push(Effect::Disk { token: self.last_number, request });
     }
 
-    /// Handles a reply from the local disk.
-    pub fn on_disk(&mut self, token: u64, reply: DiskReply, env: &mut GcEnv<'_>) {
-        let Some(purpose) = self.disk_requests.remove(&token) else { return };
+    /// Handles a reply from the local disk. For a metadata write, call [`on_durable`](Collector::on_durable) instead.
+    pub fn on_disk(
+        &mut self,
+        token: u64,
+        reply: DiskReply,
+        env: &mut GcEnv<'_>,
+    ) -> Result<(), UnexpectedReply> {
+        // `halt` abandons the requests in flight.
+        let Some(purpose) = self.disk_requests.remove(&token) else { return Ok(()) };
         match (purpose, reply) {
             (RequestPurpose::Sums, DiskReply::Sums { sums, .. }) => {
                 for (slot, sum) in sums {
@@ -599,7 +606,7 @@ impl Collector {
             (RequestPurpose::Read(slot), DiskReply::ReadMany { found, .. }) => {
                 self.with_round(slot, env, |round, env| round.on_read(found, env.node_time));
             }
-            (RequestPurpose::Backlog, reply) => self.backlog.on_reply(reply, self.config.rest, env),
+            (RequestPurpose::Backlog, reply) => self.backlog.on_reply(reply, self.config.rest, env)?,
             (RequestPurpose::Compare(slot), DiskReply::ReadMany { found, .. }) => {
                 if let Some(participant) = self.participants.get_mut(&slot) {
                     participant.compare(&found);
@@ -618,8 +625,11 @@ impl Collector {
                     self.note(slot, &record, env);
                 }
             }
-            _ => {}
+            // The record has changed since the round compared it, or is corrupt, so it was not compacted.
+            (RequestPurpose::Commit, DiskReply::Applied { .. }) => {}
+            _ => return Err(UnexpectedReply),
         }
+        Ok(())
     }
 
     /// Reports that a slot's GC epochs are durable.

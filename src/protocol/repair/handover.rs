@@ -21,6 +21,7 @@ use self::comparison::Comparison;
 use self::scan::Scan;
 use super::hints::env::HintsEnv;
 use super::hints::store::{HintStore, Untracked};
+use crate::disk_tracker::UnexpectedReply;
 
 /// The former replica's side of a handover.
 #[derive(Debug, Default)]
@@ -82,9 +83,15 @@ impl Handover {
     }
 
     /// Handles the disk's reply to a step of the scan.
-    pub fn on_scanned(&mut self, number: u64, reply: DiskReply, env: &mut HintsEnv<'_>) {
-        self.comparison.add(self.scan.on_reply(number, reply, env), env);
+    pub fn on_scanned(
+        &mut self,
+        number: u64,
+        reply: DiskReply,
+        env: &mut HintsEnv<'_>,
+    ) -> Result<(), UnexpectedReply> {
+        self.comparison.add(self.scan.on_reply(number, reply, env)?, env);
         self.tick(env);
+        Ok(())
     }
 
     /// Handles a replica's reply to an offer.

@@ -34,9 +34,11 @@ use starling_core::ring::version::VersionedRing;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 
+use self::env::HintsEnv;
 use self::holders::HintHolders;
 use self::store::HintStore;
-use starling_storage::op::{MetaEntry, MetaKey};
+use crate::disk_tracker::{HintPurpose, UnexpectedReply};
+use starling_storage::op::{DiskReply, MetaEntry, MetaKey};
 
 /// Both sides of hinted handoff on one node.
 #[derive(Debug, Default)]
@@ -81,4 +83,23 @@ impl HintedHandoff {
         }
         entries
     }
+}
+
+/// Handles the disk's reply to a hint holder's request.
+pub fn on_disk(
+    purpose: HintPurpose,
+    reply: DiskReply,
+    env: &mut HintsEnv<'_>,
+) -> Result<(), UnexpectedReply> {
+    match (purpose, reply) {
+        (HintPurpose::Store(pending), DiskReply::Applied { lsn, applied, .. }) => {
+            accept::on_stored(pending, lsn, applied, env);
+        }
+        (HintPurpose::Read, DiskReply::ReadMany { found, .. }) => replay::on_read(found, env),
+        (HintPurpose::Remove(key), DiskReply::Removed { lsn, is_gone, .. }) => {
+            replay::on_removed(key, lsn, is_gone, env);
+        }
+        _ => return Err(UnexpectedReply),
+    }
+    Ok(())
 }

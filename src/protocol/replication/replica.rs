@@ -17,10 +17,12 @@ use starling_core::wire::peer::{PeerRefusal, Purpose, Repetition};
 
 use super::env::ReplicationEnv;
 use super::retries::pins;
-use crate::disk_tracker::{DiskPurpose, EqualReply, PendingReplicate, PendingReply, Reply};
+use crate::disk_tracker::{
+    DiskPurpose, EqualReply, PendingReplicate, PendingReply, ReplicaPurpose, Reply, UnexpectedReply,
+};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::slots::table::SlotStatus;
-use starling_storage::op::{DiskRequest, Stored};
+use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Merges a coordinator's record into the local store. Timestamps ahead of this node's clock are accepted,
 /// because merging never compares the clocks of different actors. Refusing them would block the keys that a fast
@@ -36,7 +38,12 @@ pub fn on_replicate(
         return env.node.refuse(pending.from, pending.request, reason);
     }
     let record = RecordAtEpoch { record: pending.record.clone(), epoch };
-    env.node.merge_for(pending.purpose, DiskPurpose::Replicate(pending), key, record);
+    env.node.merge_for(
+        pending.purpose,
+        DiskPurpose::Replica(ReplicaPurpose::Replicate(pending)),
+        key,
+        record,
+    );
 }
 
 /// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
@@ -59,7 +66,12 @@ pub(super) fn admit_record(
 
 /// Handles the disk's result of merging a coordinator's record. The acknowledgement is sent once the record
 /// is durable.
-pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env: &mut ReplicationEnv<'_>) {
+pub(super) fn on_replicated(
+    pending: PendingReplicate,
+    lsn: Lsn,
+    applied: Applied,
+    env: &mut ReplicationEnv<'_>,
+) {
     let PendingReplicate { from, request, actor, key, purpose, record: sent } = pending;
     let slot = Slot::of_key(&key);
     let record = match applied.into_record() {
@@ -152,7 +164,8 @@ pub fn on_fetch(
 ) {
     match check_read(digest, key, &env.node) {
         Ok(()) => {
-            pins::read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key, attempt, env)
+            let purpose = ReplicaPurpose::Fetch { from, request, slot: Slot::of_key(key) };
+            pins::read(DiskPurpose::Replica(purpose), key, attempt, env);
         }
         Err(reason) => env.node.refuse(from, request, reason),
     }
@@ -165,7 +178,7 @@ pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut Replicati
     }
     let compare =
         DiskRequest::Compare { records: [(fetch.key.clone(), fetch.known)].into(), verifies_values: false };
-    env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
+    env.node.ask_disk(DiskPurpose::Replica(ReplicaPurpose::FetchUnlessEqual(from, fetch)), compare);
 }
 
 /// A read also needs a [readable](crate::local_node::LocalSlots::is_readable) slot.
@@ -176,7 +189,7 @@ fn check_read(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(
 
 /// Handles the disk's hash comparison for a digest read. If the hashes match, this node confirms the match
 /// once its record is durable. If they differ, the request is handled again as a full read.
-pub fn on_fetch_compared(
+pub(super) fn on_fetch_compared(
     from: NodeId,
     FetchUnlessEqual { request, digest, key, known, wants_time }: FetchUnlessEqual,
     is_equal: bool,
@@ -206,31 +219,30 @@ fn confirm(
     env.node.reply_when_durable(lsn, to, request, PendingReply::Equal { reply, wants_time });
 }
 
-/// The local record, if there is one.
-pub type ReadResult = Result<Option<Record>, PeerRefusal>;
+/// The local record if there is one, or the reason why it cannot be read.
+pub(super) type ReadResult = Result<Option<Record>, PeerRefusal>;
 
-pub fn result_of_read(stored: Stored) -> ReadResult {
-    match stored {
-        Stored::Absent => Ok(None),
-        Stored::Present(record) => Ok(Some(record)),
+/// Returns the result of a read, and the log position that it depends on.
+pub(super) fn result_of_read(reply: DiskReply) -> Result<(Lsn, ReadResult), UnexpectedReply> {
+    Ok(match reply {
+        DiskReply::Read { lsn, stored: Stored::Absent, .. } => (lsn, Ok(None)),
+        DiskReply::Read { lsn, stored: Stored::Present(record), .. } => (lsn, Ok(Some(record))),
         // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
-        Stored::Lost => Err(PeerRefusal::Lost),
-    }
-}
-
-pub fn result_of_announcement(applied: Applied) -> ReadResult {
-    applied.into_record().map(Some).map_err(reason_for)
+        DiskReply::Read { lsn, stored: Stored::Lost, .. } => (lsn, Err(PeerRefusal::Lost)),
+        // A retry's read also pins its operation.
+        DiskReply::Applied { lsn, applied, .. } => (lsn, applied.into_record().map(Some).map_err(reason_for)),
+        _ => return Err(UnexpectedReply),
+    })
 }
 
 /// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
 /// that a crash cannot undo what a client has read. It does not wait for later versions: if it did, a read of a hot
 /// key might never finish.
-pub fn on_read(
+pub(super) fn on_read(
     from: NodeId,
     request: RequestId,
     slot: Slot,
-    lsn: Lsn,
-    read: ReadResult,
+    (lsn, read): (Lsn, ReadResult),
     env: &mut ReplicationEnv<'_>,
 ) {
     let record = match read {

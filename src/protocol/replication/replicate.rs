@@ -266,7 +266,7 @@ impl Replicate {
         env: &mut ReplicationEnv<'_>,
     ) {
         if std::mem::take(&mut self.may_commit) {
-            env.node.merge(DiskPurpose::Repair, &attempt.write.key, theirs.clone());
+            env.node.merge(DiskPurpose::Unawaited, &attempt.write.key, theirs.clone());
             self.fallbacks.abandon(&attempt.write.key, &mut env.node);
         }
     }

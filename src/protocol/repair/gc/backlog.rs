@@ -18,6 +18,7 @@ use starling_core::time::{Moment, WallTime};
 use super::env::{Effect, GcEnv};
 use super::reader::SlotReader;
 use super::round::{scan_interval, time_until_aged, time_until_old_enough};
+use crate::disk_tracker::UnexpectedReply;
 use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Keys per page, which limits how many deletes start at once.
@@ -161,8 +162,13 @@ impl Backlog {
     }
 
     /// Handles the disk's reply, and deletes the values in it that expired at least `grace` ago.
-    pub(super) fn on_reply(&mut self, reply: DiskReply, grace: Duration, env: &mut GcEnv<'_>) {
-        let Some(scan) = &mut self.scan else { return };
+    pub(super) fn on_reply(
+        &mut self,
+        reply: DiskReply,
+        grace: Duration,
+        env: &mut GcEnv<'_>,
+    ) -> Result<(), UnexpectedReply> {
+        let scan = self.scan.as_mut().ok_or(UnexpectedReply)?;
         scan.resume_at = env.now;
         match reply {
             DiskReply::DueListed { page: Some(page), .. } => {
@@ -182,8 +188,12 @@ impl Backlog {
                 }
             }
             // The slot is corrupt. Try again when it has been rebuilt.
-            _ => (scan.reader, scan.due) = (SlotReader::of_keys(Vec::new()), env.now + grace),
+            DiskReply::DueListed { page: None, .. } => {
+                (scan.reader, scan.due) = (SlotReader::of_keys(Vec::new()), env.now + grace)
+            }
+            _ => return Err(UnexpectedReply),
         }
+        Ok(())
     }
 }
 

@@ -175,7 +175,9 @@ impl ReplicaGroup {
                     }
                     match self.execute(at, request) {
                         DiskReply::MetaApplied { lsn, .. } => self.replicas[at].unsynced.push((lsn, token)),
-                        reply => self.with(at, |collector, env| collector.on_disk(token, reply, env)),
+                        reply => {
+                            self.with(at, |collector, env| collector.on_disk(token, reply, env).unwrap())
+                        }
                     }
                 }
             }

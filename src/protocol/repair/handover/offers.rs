@@ -1,12 +1,12 @@
 //! The new replica's side: confirms that this node has the records that a former replica is about to delete.
 
-use starling_core::id::{Lsn, NodeId, RequestId};
+use starling_core::id::{NodeId, RequestId};
 use starling_core::wire::ring::{OfferAnswer, OfferedRecord};
 
-use crate::disk_tracker::{DiskPurpose, PendingReply};
+use crate::disk_tracker::{DiskPurpose, PendingReply, UnexpectedReply};
 use crate::local_node::LocalNode;
 use crate::slots::table::SlotStatus;
-use starling_storage::op::DiskRequest;
+use starling_storage::op::{DiskReply, DiskRequest};
 
 /// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
 pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, node: &mut LocalNode<'_>) {
@@ -27,15 +27,16 @@ pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, n
 pub fn on_compared(
     (from, request): (NodeId, RequestId),
     is_authoritative: &[bool],
-    is_equal: &[bool],
-    lsn: Lsn,
+    reply: DiskReply,
     node: &mut LocalNode<'_>,
-) {
+) -> Result<(), UnexpectedReply> {
+    let DiskReply::Compared { lsn, is_equal, .. } = reply else { return Err(UnexpectedReply) };
     let answer = |(is_authoritative, is_equal): (&bool, &bool)| match (is_authoritative, is_equal) {
         (false, _) => OfferAnswer::Unknown,
         (true, true) => OfferAnswer::Held,
         (true, false) => OfferAnswer::Lacking,
     };
-    let answers = is_authoritative.iter().zip(is_equal).map(answer).collect();
+    let answers = is_authoritative.iter().zip(&is_equal).map(answer).collect();
     node.reply_when_durable(lsn, from, request, PendingReply::Compared(answers));
+    Ok(())
 }

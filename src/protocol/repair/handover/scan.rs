@@ -10,7 +10,7 @@ use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::version::RingVersion;
 use starling_core::time::Moment;
 
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::{DiskPurpose, UnexpectedReply};
 use crate::repair::hints::env::HintsEnv;
 use crate::repair::hints::store::HintKey;
 use starling_storage::op::{DiskReply, DiskRequest, Page, Stored};
@@ -134,7 +134,7 @@ impl Scan {
             };
             let number = env.store.next_request().0;
             self.asked.insert(number, step);
-            env.node.ask_disk(DiskPurpose::HintScan(number), request);
+            env.node.ask_disk(DiskPurpose::Scan(number), request);
         }
     }
 
@@ -144,12 +144,11 @@ impl Scan {
         number: u64,
         reply: DiskReply,
         env: &mut HintsEnv<'_>,
-    ) -> Vec<Leftover> {
-        let Some(step) = self.asked.remove(&number) else { return Vec::new() };
-        match (step, reply) {
+    ) -> Result<Vec<Leftover>, UnexpectedReply> {
+        match (self.asked.remove(&number).ok_or(UnexpectedReply)?, reply) {
             (Step::Sum(_), DiskReply::Sums { sums, .. }) => self.on_sums(sums, env),
             (Step::List(slot, _), DiskReply::Listed { page: Some(page), .. }) => {
-                return self.on_page(slot, page, env);
+                return Ok(self.on_page(slot, page, env));
             }
             (Step::Read(slot, keys), DiskReply::ReadMany { found, .. }) => {
                 self.on_records(slot, keys, found, env)
@@ -160,7 +159,7 @@ impl Scan {
                 self.next_step_at = env.node.now.monotonic + RETRY_AFTER;
             }
         }
-        Vec::new()
+        Ok(Vec::new())
     }
 
     fn on_sums(&mut self, sums: Vec<(Slot, Option<SlotSum>)>, env: &mut HintsEnv<'_>) {

@@ -6,11 +6,10 @@ use starling_core::id::{Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
-use starling_storage::op::DiskRequest;
 
 use super::env::HintsEnv;
 use super::store::{MEMORY_OVERHEAD_BYTES, Untracked};
-use crate::disk_tracker::{DiskPurpose, PendingReply};
+use crate::disk_tracker::{DiskPurpose, HintPurpose, PendingHint, PendingReply};
 use crate::local_node::RecordAtEpoch;
 
 /// A record that a coordinator asks this node to hold as a hint.
@@ -43,12 +42,11 @@ pub fn on_hint(
     {
         PeerRefusal::Overloaded
     } else if env.store.has_room(&hint_key, target, bytes, untracked, env.config) {
-        if let Some(entry) = env.store.set_epoch(slot.slot, record.epoch, &env.node.slots) {
-            env.node.ask_disk(DiskPurpose::HintEpoch, DiskRequest::Meta { entries: vec![entry] });
-        }
+        let epoch = env.store.set_epoch(slot.slot, record.epoch, &env.node.slots);
+        env.node.disk.write_meta(Vec::from_iter(epoch), env.node.out);
         env.store.reserve(slot.slot, target, bytes);
-        let purpose = DiskPurpose::Hint { from, request, target, key: key.clone(), bytes };
-        return env.node.merge(purpose, &key, record);
+        let pending = PendingHint { from, request, target, key: key.clone(), bytes };
+        return env.node.merge(DiskPurpose::Hints(HintPurpose::Store(pending)), &key, record);
     } else {
         env.store.counts.refused += 1;
         PeerRefusal::Overloaded
@@ -57,8 +55,8 @@ pub fn on_hint(
 }
 
 /// Handles the disk's result of merging a hint. The acknowledgement is sent once the record is durable.
-pub fn on_stored(purpose: DiskPurpose, lsn: Lsn, applied: Applied, env: &mut HintsEnv<'_>) {
-    let DiskPurpose::Hint { from, request, target, key, bytes } = purpose else { return };
+pub(super) fn on_stored(pending: PendingHint, lsn: Lsn, applied: Applied, env: &mut HintsEnv<'_>) {
+    let PendingHint { from, request, target, key, bytes } = pending;
     let hint_key = (Slot::of_key(&key), key);
     env.store.release(hint_key.0, target, bytes);
     let record = match applied.into_record() {

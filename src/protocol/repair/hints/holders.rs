@@ -13,9 +13,9 @@ use starling_core::time::Moment;
 use starling_core::wire::peer::PeerMessage;
 
 use super::suspects::Suspects;
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::ReplicationWaiter;
 use crate::local_node::LocalNode;
-use starling_storage::op::{DiskRequest, MetaEntry, MetaKey};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 /// How often holders are polled with `AskHints` to see whether they still hold hints.
 const ASK_EVERY: Duration = Duration::from_secs(10);
@@ -188,8 +188,8 @@ impl HintHolders {
         if entry.is_durable {
             return true;
         }
-        let entries = vec![self.slot_entry(slot)];
-        node.ask_disk(DiskPurpose::AddHintHolder(slot, holder, request), DiskRequest::Meta { entries });
+        let then = ReplicationWaiter::AddHintHolder(slot, holder, request).into();
+        node.disk.persist(vec![self.slot_entry(slot)], then, node.out);
         planted!(HintsBeforeTheirHolder => return true);
         false
     }
@@ -230,9 +230,7 @@ impl HintHolders {
         self.has_unsaved_suspects |= self.suspects.remove(|suspect| suspect == node.id);
         let mut entries = self.remove_replicas(node.slots.view);
         entries.extend(self.has_unsaved_suspects.then(|| self.suspects_entry()));
-        if !entries.is_empty() {
-            node.ask_disk(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries });
-        }
+        node.disk.write_meta(entries, node.out);
         let listed = self.by_slot.values().flat_map(BTreeMap::keys).copied();
         let all: BTreeSet<NodeId> = listed.chain(self.suspects.iter().map(|(suspect, _)| suspect)).collect();
         // After a ring change all nodes poll at the same time, so each starts at a different member.
@@ -312,9 +310,7 @@ impl HintHolders {
                 self.follow_up_at = node.now.monotonic;
             }
         }
-        if !entries.is_empty() {
-            node.ask_disk(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries });
-        }
+        node.disk.write_meta(entries, node.out);
     }
 
     fn holder_mut(&mut self, slot: Slot, node: NodeId) -> Option<&mut Holder> {

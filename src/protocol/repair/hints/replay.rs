@@ -11,8 +11,8 @@ use starling_core::wire::peer::{PeerMessage, Purpose};
 
 use super::env::HintsEnv;
 use super::store::{Delivery, HintKey};
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use starling_storage::op::{DiskReply, DiskRequest, Stored};
+use crate::disk_tracker::{DiskPurpose, HintPurpose, SyncWaiter};
+use starling_storage::op::{DiskRequest, Stored};
 
 /// The initial delay before resending a hint to replicas that have not acknowledged it. It doubles with each
 /// attempt.
@@ -108,13 +108,12 @@ fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
     env.repair_budget.charge(now, copies, copies * hint.bytes);
     let key = hint_key.1.clone();
     let read = DiskRequest::ReadMany { keys: vec![key], bytes_max: u64::MAX, may_wait: true };
-    env.node.ask_disk(DiskPurpose::ReadHint, read);
+    env.node.ask_disk(DiskPurpose::Hints(HintPurpose::Read), read);
     true
 }
 
 /// Sends a hint that was read from disk to every reachable replica that has not acknowledged it.
-pub fn on_read(reply: DiskReply, env: &mut HintsEnv<'_>) {
-    let DiskReply::ReadMany { mut found, .. } = reply else { return };
+pub(super) fn on_read(mut found: Vec<(Bytes, Stored)>, env: &mut HintsEnv<'_>) {
     let Some((key, stored)) = found.pop() else { return };
     let hint_key = (Slot::of_key(&key), key);
     let now = env.node.now.monotonic;
@@ -193,12 +192,12 @@ pub(crate) fn remove_from_disk(hint_key: &HintKey, hash: RecordHash, env: &mut H
         hint.delivery = Delivery::Removing;
     }
     let (slot, key) = hint_key.clone();
-    let purpose = DiskPurpose::RemoveHint(key.clone());
+    let purpose = DiskPurpose::Hints(HintPurpose::Remove(key.clone()));
     env.node.ask_disk(purpose, DiskRequest::Remove { slot, key, certified: hash });
 }
 
 /// Handles the result of removing a hint. The disk keeps the record if it has changed since it was sent.
-pub fn on_removed(key: Bytes, lsn: Lsn, is_gone: bool, env: &mut HintsEnv<'_>) {
+pub(super) fn on_removed(key: Bytes, lsn: Lsn, is_gone: bool, env: &mut HintsEnv<'_>) {
     let hint = env.store.hints.get_mut(&(Slot::of_key(&key), key.clone()));
     let Some(hint) = hint.filter(|hint| hint.delivery == Delivery::Removing) else { return };
     if !is_gone {

@@ -5,17 +5,13 @@ use starling_core::causality::{Applied, Record, RecordHash, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::keys::KeyPage;
-use starling_core::wire::peer::PeerRefusal;
 
-use super::{Harness, OWN};
-use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
+use super::Harness;
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::output::Output;
 use crate::repair::handover::offers;
-use crate::repair::hints::{accept, replay};
-use crate::replication::operation::Event;
-use crate::replication::ranges::{insert, key_pages};
-use crate::replication::reads::direct_read;
-use crate::replication::replica::{self, ReadResult};
+use crate::repair::hints;
+use crate::replication::disk::DiskHandler;
 use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
 use starling_storage::sums::SlotSum;
 
@@ -36,11 +32,7 @@ impl Harness {
     }
 
     pub(crate) fn sync_disk_through(&mut self, through: Lsn) -> Vec<Output> {
-        self.on_disk_reply(DiskReply::Durable { through })
-    }
-
-    fn take_purpose(&mut self, ticket: Ticket) -> DiskPurpose {
-        self.disk_tracker.take_purpose(ticket).expect("the disk replies once to each request")
+        self.disk_tracker.synced(through).into_iter().flat_map(|waiter| self.on_synced(waiter)).collect()
     }
 
     fn list_slot(&self, slot: Slot) -> impl Iterator<Item = (Bytes, RecordHash)> + '_ {
@@ -142,172 +134,46 @@ impl Harness {
         self.positions.get(key).copied().unwrap_or_default()
     }
 
-    /// Routes the result of a read. Adds its reply to `ready` if the record is durable.
-    fn on_read(
-        &mut self,
-        purpose: DiskPurpose,
-        lsn: Lsn,
-        read: ReadResult,
-        ready: &mut Vec<SyncWaiter>,
-    ) -> Vec<Output> {
-        let (request, event) = match (purpose, read) {
-            (DiskPurpose::Fetch { from, request, slot }, read) => {
-                return self.with_env(|_, env| replica::on_read(from, request, slot, lsn, read, env));
-            }
-            (DiskPurpose::OwnRead(request, _), Err(reason)) => {
-                (request, Event::Refused { from: OWN, reason })
-            }
-            (DiskPurpose::OwnRead(request, slot), Ok(record)) => {
-                let reply = self.slots().reply(slot, record.clone());
-                ready.extend(self.disk_tracker.wait(lsn, SyncWaiter::OwnRead(request, reply)));
-                if !ready.is_empty() {
-                    return Vec::new();
-                }
-                (request, Event::AwaitsSync(record))
-            }
-            _ => return Vec::new(),
-        };
-        self.with_env(|coordinator, env| coordinator.handle(request, event, env))
+    fn with_disk_handler(&mut self, act: impl FnOnce(&mut DiskHandler<'_, '_>)) -> Vec<Output> {
+        self.with_env(|coordinator, env| act(&mut DiskHandler { coordinator, env }))
     }
 
-    /// Routes a disk reply.
     fn on_disk_reply(&mut self, reply: DiskReply) -> Vec<Output> {
-        let mut ready = Vec::new();
-        let mut out = match reply {
-            DiskReply::Applied { ticket, slot, lsn, applied } => match self.take_purpose(ticket) {
-                DiskPurpose::Operation(request) => {
-                    let is_logged = !matches!(applied, Applied::Refused(_));
-                    if is_logged {
-                        ready.extend(self.disk_tracker.wait(lsn, SyncWaiter::OwnWrite(request)));
-                    }
-                    self.with_env(|coordinator, env| {
-                        coordinator.handle(request, Event::Applied(applied), env)
-                    })
-                }
-                DiskPurpose::Replicate(pending) => {
-                    self.with_env(|_, env| replica::on_replicated(pending, lsn, applied, env))
-                }
-                purpose @ (DiskPurpose::OwnRead(..) | DiskPurpose::Fetch { .. }) => {
-                    self.on_read(purpose, lsn, replica::result_of_announcement(applied), &mut ready)
-                }
-                DiskPurpose::Insert { number, place, sent } => {
-                    let mut merged = None;
-                    self.with_env(|_, env| {
-                        merged = crate::replication::ranges::insert::replica::acknowledged(
-                            applied, &sent, slot, &env.node,
-                        )
-                    });
-                    let ack = self.writes.insert_acks.on_merged(number, place, lsn, merged);
-                    ready.extend(ack.and_then(|(lsn, waiter)| self.disk_tracker.wait(lsn, waiter)));
-                    Vec::new()
-                }
-                purpose @ DiskPurpose::Hint { .. } => {
-                    self.with_hints_env(|_, env| accept::on_stored(purpose, lsn, applied, env))
-                }
-                _ => Vec::new(),
-            },
-            DiskReply::Read { ticket, lsn, stored } => {
-                let purpose = self.take_purpose(ticket);
-                self.on_read(purpose, lsn, replica::result_of_read(stored), &mut ready)
+        match self.disk_tracker.take_purpose_of(&reply).expect("the disk replies once to each request") {
+            DiskPurpose::Operation(request) => {
+                self.with_disk_handler(|handler| handler.on_own_write(request, reply).unwrap())
             }
-            DiskReply::ReadHash { ticket, lsn, found } => match self.take_purpose(ticket) {
-                DiskPurpose::DirectRead(pending) => {
-                    self.with_env(|_, env| direct_read::on_read(pending, lsn, found, env))
-                }
-                _ => Vec::new(),
-            },
-            DiskReply::Durable { through } => {
-                ready = self.disk_tracker.synced(through);
-                Vec::new()
+            DiskPurpose::OwnRead(request, slot) => {
+                self.with_disk_handler(|handler| handler.on_own_read(request, slot, reply).unwrap())
             }
-            DiskReply::Removed { ticket, lsn, is_gone } => match self.take_purpose(ticket) {
-                DiskPurpose::RemoveHint(key) => {
-                    self.with_hints_env(|_, env| replay::on_removed(key, lsn, is_gone, env))
-                }
-                _ => Vec::new(),
-            },
-            DiskReply::MetaApplied { ticket, lsn } => {
-                if let DiskPurpose::AddHintHolder(slot, holder, request) = self.take_purpose(ticket) {
-                    ready.extend(
-                        self.disk_tracker.wait(lsn, SyncWaiter::AddHintHolder(slot, holder, request)),
-                    );
-                }
-                Vec::new()
+            DiskPurpose::Replica(purpose) => {
+                self.with_disk_handler(|handler| handler.on_replica(purpose, reply).unwrap())
             }
-            DiskReply::Compared { ticket, lsn, is_equal } => match self.take_purpose(ticket) {
-                DiskPurpose::Offer { from, request, is_authoritative } => self.with_env(|_, env| {
-                    offers::on_compared((from, request), &is_authoritative, &is_equal, lsn, &mut env.node);
-                }),
-                DiskPurpose::Probe { from, request, is_readable } => {
-                    ready.extend(
-                        self.disk_tracker
-                            .wait(lsn, insert::replica::probed(from, request, &is_readable, &is_equal)),
-                    );
-                    Vec::new()
-                }
-                DiskPurpose::FetchUnlessEqual(from, fetch) => self.with_env(|_, env| {
-                    replica::on_fetch_compared(from, fetch, is_equal[..] == [true], lsn, env);
-                }),
-                _ => Vec::new(),
-            },
-            DiskReply::KeysListed { ticket, lsn, page } => {
-                let DiskPurpose::ListKeys { from, request, digest, gaps } = self.take_purpose(ticket) else {
-                    return Vec::new();
-                };
-                let mut waiter = Err(PeerRefusal::NotReady);
-                self.with_env(|_, env| waiter = key_pages::on_read(from, request, digest, gaps, page, env));
-                ready.extend(waiter.ok().and_then(|waiter| self.disk_tracker.wait(lsn, waiter)));
-                Vec::new()
+            DiskPurpose::Hints(purpose) => {
+                self.with_hints_env(|_, env| hints::on_disk(purpose, reply, env).unwrap())
             }
-            DiskReply::CorruptDropped { .. }
-            | DiskReply::History { .. }
-            | DiskReply::CorruptionFound { .. } => Vec::new(),
-            DiskReply::Sums { ticket, .. }
-            | DiskReply::Listed { ticket, .. }
-            | DiskReply::DueListed { ticket, .. }
-            | DiskReply::ReadMany { ticket, .. } => match self.take_purpose(ticket) {
-                DiskPurpose::HintScan(number) => {
-                    self.with_hints_env(|handover, env| handover.on_scanned(number, reply, env))
-                }
-                _ => self.with_hints_env(|_, env| replay::on_read(reply, env)),
-            },
-        };
-        for waiter in ready {
-            out.extend(match waiter {
-                SyncWaiter::AddHintHolder(slot, holder, request) => {
-                    self.hint_holders.confirm(slot, holder);
-                    self.with_env(|coordinator, env| {
-                        coordinator.handle(request, Event::HintHolderAdded(holder), env);
-                    })
-                }
-                SyncWaiter::RemoveHint(key, lsn) => {
-                    self.with_hints_env(|_, env| env.store.on_removal_durable(key, lsn))
-                }
-                SyncWaiter::OwnWrite(request) => {
-                    self.with_env(|coordinator, env| coordinator.handle(request, Event::Logged, env))
-                }
-                SyncWaiter::OwnRead(request, reply) => self.with_env(|coordinator, env| {
-                    coordinator.handle(request, Event::Fetched { from: OWN, reply }, env);
-                }),
-                SyncWaiter::Reply(OWN, request, PendingReply::Insert(reply)) => {
-                    self.with_env(|coordinator, env| {
-                        coordinator.handle(request, Event::Insert { from: OWN, reply }, env);
-                    })
-                }
-                SyncWaiter::Reply(OWN, request, PendingReply::KeyPage(page)) => {
-                    self.with_env(|coordinator, env| {
-                        coordinator.handle(request, Event::KeysListed { from: OWN, page }, env);
-                    })
-                }
-                SyncWaiter::DirectRead(pending, found) => {
-                    self.with_env(|_, env| direct_read::on_durable(pending, found, env))
-                }
-                SyncWaiter::Reply(to, request, reply) => {
-                    self.with_env(|_, env| env.node.reply(to, request, reply))
-                }
-                other => panic!("the harness does not handle {other:?}"),
-            });
+            DiskPurpose::Scan(number) => {
+                self.with_hints_env(|handover, env| handover.on_scanned(number, reply, env).unwrap())
+            }
+            DiskPurpose::Offer { from, request, is_authoritative } => self.with_env(|_, env| {
+                offers::on_compared((from, request), &is_authoritative, reply, &mut env.node).unwrap();
+            }),
+            DiskPurpose::Persist(waiter) => {
+                let ready = self.disk_tracker.wait(self.log_end, *waiter);
+                ready.map_or_else(Vec::new, |waiter| self.on_synced(waiter))
+            }
+            DiskPurpose::Unawaited => Vec::new(),
+            other => panic!("the harness does not handle {other:?}"),
         }
-        out
+    }
+
+    fn on_synced(&mut self, waiter: SyncWaiter) -> Vec<Output> {
+        match waiter {
+            SyncWaiter::Replication(waiter) => self.with_disk_handler(|handler| handler.on_durable(waiter)),
+            SyncWaiter::RemoveHint(key, lsn) => {
+                self.with_hints_env(|_, env| env.store.on_removal_durable(key, lsn))
+            }
+            other => panic!("the harness does not handle {other:?}"),
+        }
     }
 }

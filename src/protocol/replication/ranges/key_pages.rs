@@ -8,7 +8,7 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 use starling_core::wire::peer::PeerRefusal;
 
-use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
 use crate::replication::env::ReplicationEnv;
 use starling_storage::op::DiskRequest;
 
@@ -35,24 +35,22 @@ pub fn read(
     }
     // Leave the keys that are about to expire to reads, which compare the replicas' node times.
     let now = env.node.time().if_known().map(|now| now.plus(2 * CLOCK_SKEW_MAX));
-    let request_of_disk = DiskRequest::ListKeys { now, range, keys_max: keys_max as usize };
-    env.node.ask_disk(DiskPurpose::ListKeys { from, request, digest, gaps }, request_of_disk);
+    let purpose = DiskPurpose::Replica(ReplicaPurpose::ListKeys { from, request, digest, gaps });
+    env.node.ask_disk(purpose, DiskRequest::ListKeys { now, range, keys_max: keys_max as usize });
     Ok(())
 }
 
-/// Handles a page from the local disk. Returns a waiter that holds the page back until it is durable, so that
-/// a crash cannot undo what a client has seen.
+/// Filters a page from the local disk. The caller holds the result back until it is durable, so that a
+/// crash cannot undo what a client has seen.
 ///
 /// # Errors
 /// Refuses if the disk has not verified its index yet, or if the ring has changed or a slot was lost during the read.
 pub fn on_read(
-    from: NodeId,
-    request: RequestId,
     digest: SlotDigest,
     gaps: SlotSet,
     page: Option<KeyPage>,
     env: &ReplicationEnv<'_>,
-) -> Result<SyncWaiter, PeerRefusal> {
+) -> Result<KeyPage, PeerRefusal> {
     if unreadable_slots(digest, env)?.iter().any(|slot| !gaps.contains(slot)) {
         return Err(PeerRefusal::Rebuilding);
     }
@@ -60,7 +58,7 @@ pub fn on_read(
     // Also skip hints, and leftovers from slots that this node no longer owns.
     let is_listed = |slot| !gaps.contains(slot) && env.node.slots.view.slot(slot).is_replica(env.node.id);
     page.keys.retain(|(key, _)| is_listed(Slot::of_key(key)));
-    Ok(SyncWaiter::Reply(from, request, PendingReply::KeyPage(KeyPage { gaps, ..page })))
+    Ok(KeyPage { gaps, ..page })
 }
 
 /// The slots of this node whose keys may be missing from the index.

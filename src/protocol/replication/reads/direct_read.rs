@@ -29,7 +29,7 @@ use starling_core::wire::direct_read::{DirectKey, DirectRead, DirectReply, Held,
 use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::peer::PeerMessage;
 
-use crate::disk_tracker::{DiskPurpose, PendingDirectRead, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingDirectRead, ReplicaPurpose, ReplicationWaiter};
 use crate::local_node::LocalNode;
 use crate::output::Output;
 use crate::replication::answer::shown;
@@ -70,7 +70,7 @@ pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut Repli
         {
             let request = DiskRequest::ReadHash { slot, key: key.clone(), with_record: wants_values };
             let pending = PendingDirectRead { vector: number, place, key, slot, digest };
-            env.node.ask_disk(DiskPurpose::DirectRead(pending), request);
+            env.node.ask_disk(DiskPurpose::Replica(ReplicaPurpose::DirectRead(pending)), request);
             vector.waiting += 1;
         }
     }
@@ -101,19 +101,14 @@ pub fn on_read(
         }
         vector.bytes += bytes;
     }
-    if let Some(SyncWaiter::DirectRead(pending, found)) =
-        env.node.disk.wait(lsn, SyncWaiter::DirectRead(pending, found))
-    {
-        on_durable(pending, found, env);
+    if env.node.disk.is_durable(lsn) {
+        return finish_key(pending, Ok(found), env);
     }
-}
-
-pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut ReplicationEnv<'_>) {
-    finish_key(pending, Ok(found), env);
+    env.node.disk.wait(lsn, ReplicationWaiter::DirectRead(pending, found));
 }
 
 /// Stores a key's result, and responds if it is the last one of its vector.
-fn finish_key(
+pub fn finish_key(
     pending: PendingDirectRead,
     found: Result<HashedRecord, Skipped>,
     env: &mut ReplicationEnv<'_>,

@@ -34,7 +34,7 @@ pub(crate) fn bring_up_to_date(
     env: &mut ReplicationEnv<'_>,
 ) {
     if replica == env.node.id {
-        env.node.merge(DiskPurpose::Repair, key, record.clone());
+        env.node.merge(DiskPurpose::Unawaited, key, record.clone());
     } else {
         // Request id 0 means that no acknowledgement is wanted.
         env.replicate(

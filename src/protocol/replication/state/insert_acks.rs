@@ -7,7 +7,7 @@ use starling_core::id::{Actor, Lsn, NodeId, RequestId};
 use starling_core::time::Timestamp;
 use starling_core::wire::insert::InsertReply;
 
-use crate::disk_tracker::{PendingReply, SyncWaiter};
+use crate::disk_tracker::{PendingReply, ReplicationWaiter};
 
 /// Acknowledgements that are waiting for the local disk to merge all the records in their batch.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl PendingAcks {
         place: usize,
         lsn: Lsn,
         acknowledged: Option<Record>,
-    ) -> Option<(Lsn, SyncWaiter)> {
+    ) -> Option<(Lsn, ReplicationWaiter)> {
         let ack = self.by_number.get_mut(&number)?;
         if let Some(record) = acknowledged {
             ack.stored[place] = record.context().get(ack.actor);
@@ -66,6 +66,6 @@ impl PendingAcks {
             return None;
         }
         let PendingAck { to, request, stored, lsn, .. } = self.by_number.remove(&number)?;
-        Some((lsn, SyncWaiter::Reply(to, request, PendingReply::Insert(InsertReply::Stored(stored)))))
+        Some((lsn, ReplicationWaiter::Reply(to, request, PendingReply::Insert(InsertReply::Stored(stored)))))
     }
 }

@@ -19,7 +19,7 @@ fn finish_scan(replicas: &mut ReplicaGroup, meanwhile: impl FnOnce(&mut ReplicaG
     let driver = replicas.driver(&key());
     let reply = replicas.execute(driver, request);
     meanwhile(replicas);
-    replicas.with(driver, |collector, env| collector.on_disk(token, reply, env));
+    replicas.with(driver, |collector, env| collector.on_disk(token, reply, env).unwrap());
 }
 
 #[test]

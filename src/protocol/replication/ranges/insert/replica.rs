@@ -8,7 +8,7 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::time::Timestamp;
 use starling_core::wire::insert::{InsertReply, InsertedRecord};
 
-use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, PendingReply, ReplicaPurpose};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::replica::{admit_record, check_ack};
@@ -27,7 +27,7 @@ pub fn on_probe(
     let is_readable = keys.iter().map(is_readable).collect();
     let records = keys.into_iter().map(|(_, key)| (key, RecordHash::ABSENT)).collect();
     env.node.ask_disk(
-        DiskPurpose::Probe { from, request, is_readable },
+        DiskPurpose::Replica(ReplicaPurpose::Probe { from, request, is_readable }),
         DiskRequest::Compare { records, verifies_values: false },
     );
 }
@@ -35,10 +35,10 @@ pub fn on_probe(
 /// Builds the reply to a probe from the disk's result. A key counts as absent only if this node serves reads for
 /// its slot, and has neither a value nor a tombstone.
 #[must_use]
-pub fn probed(to: NodeId, request: RequestId, is_readable: &[bool], is_absent: &[bool]) -> SyncWaiter {
+pub fn probed(is_readable: &[bool], is_absent: &[bool]) -> PendingReply {
     let is_absent =
         is_readable.iter().zip(is_absent).map(|(is_readable, is_absent)| *is_readable && *is_absent);
-    SyncWaiter::Reply(to, request, PendingReply::Insert(InsertReply::Absent(is_absent.collect())))
+    PendingReply::Insert(InsertReply::Absent(is_absent.collect()))
 }
 
 /// Merges a batch of records from a coordinator. Each record passes the same checks as a single write. The
@@ -54,7 +54,8 @@ pub fn on_replicate(
     let mut unmerged = 0;
     for (place, InsertedRecord { digest, epoch, key, record }) in records.into_iter().enumerate() {
         if admit_record(digest, &key, &record, env).is_ok() {
-            let purpose = DiskPurpose::Insert { number, place, sent: record.clone() };
+            let purpose =
+                DiskPurpose::Replica(ReplicaPurpose::Insert { number, place, sent: record.clone() });
             env.node.merge(purpose, &key, RecordAtEpoch { record, epoch });
             unmerged += 1;
         }

@@ -7,7 +7,7 @@ use starling_core::wire::keys::KeyRange;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::*;
-use crate::disk_tracker::{DiskPurpose, PendingReply, SyncWaiter};
+use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
 use crate::output::{Destination, Output};
 use crate::replication::harness::{B, C, Harness, OWN, key};
 use starling_storage::op::Ticket;
@@ -222,7 +222,8 @@ fn unreadable_slot_is_a_gap_or_a_reason_to_refuse() {
         harness.disk_requests.clear();
         result
     };
-    let purpose = |gaps| Some(DiskPurpose::ListKeys { from: B, request, digest, gaps });
+    let purpose =
+        |gaps| Some(DiskPurpose::Replica(ReplicaPurpose::ListKeys { from: B, request, digest, gaps }));
     assert_eq!(read(&mut harness, digest, false), Ok(()));
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), purpose(SlotSet::new()));
     assert!(matches!(read(&mut harness, SlotDigest(7), true), Err(PeerRefusal::OtherRing(_))));
@@ -233,9 +234,9 @@ fn unreadable_slot_is_a_gap_or_a_reason_to_refuse() {
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(2)), purpose(gaps.clone()));
     harness.with_env(|_, env| {
         let stored = KeyPage { keys: vec![(key(), Values)], ..KeyPage::default() };
-        let on_read = |gaps| key_pages::on_read(B, request, digest, gaps, Some(stored.clone()), env);
+        let on_read = |gaps| key_pages::on_read(digest, gaps, Some(stored.clone()), env);
         assert_eq!(on_read(SlotSet::new()), Err(PeerRefusal::Rebuilding), "lost during the read");
         let page = KeyPage { gaps: gaps.clone(), ..KeyPage::default() };
-        assert_eq!(on_read(gaps.clone()), Ok(SyncWaiter::Reply(B, request, PendingReply::KeyPage(page))));
+        assert_eq!(on_read(gaps.clone()), Ok(page));
     });
 }

@@ -3,7 +3,7 @@
 use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
 use starling_core::wire::history::HistoryQuery;
 
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
 use crate::replication::env::ReplicationEnv;
 use starling_storage::op::DiskRequest;
 
@@ -23,6 +23,7 @@ pub fn read_history(
         *after = Some(Lsn(0));
     }
     if !env.node.is_disk_behind() {
-        env.node.ask_disk(DiskPurpose::History { from, request }, DiskRequest::History(query));
+        let purpose = DiskPurpose::Replica(ReplicaPurpose::History { from, request });
+        env.node.ask_disk(purpose, DiskRequest::History(query));
     }
 }
