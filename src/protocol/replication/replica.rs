@@ -46,24 +46,6 @@ pub fn on_replicate(
     );
 }
 
-/// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
-/// timestamps.
-pub(super) fn admit_record(
-    digest: SlotDigest,
-    key: &Bytes,
-    record: &Record,
-    env: &mut ReplicationEnv<'_>,
-) -> Result<(), PeerRefusal> {
-    env.node.check_request(digest, key)?;
-    if env.node.slots.status_of(key) == SlotStatus::Closed {
-        return Err(PeerRefusal::Rebuilding);
-    }
-    if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-        env.writes.dots.observe(newest, env.node.time().for_dots(env.node.now.wall));
-    }
-    Ok(())
-}
-
 /// Handles the disk's result of merging a coordinator's record. The acknowledgement is sent once the record
 /// is durable.
 pub(super) fn on_replicated(
@@ -109,50 +91,6 @@ pub(super) fn on_replicated(
     }
 }
 
-/// Checks that this replica, which has merged `sent` into `merged`, may count towards a quorum.
-pub(super) fn check_ack(
-    merged: &Record,
-    sent: &Record,
-    slot: Slot,
-    node: &LocalNode<'_>,
-) -> Result<(), PeerRefusal> {
-    // A node that has lost data may have lost a promise, a pin, or the deletion of a counter.
-    let is_readable = node.slots.statuses.status(slot) == SlotStatus::Readable;
-    planted!(CorruptReplicaVotes if merged.is_register() => let is_readable = true);
-    planted!(RebuildingReplicaAcknowledges if !merged.is_register() => let is_readable = true);
-    if !is_readable {
-        return Err(PeerRefusal::Rebuilding);
-    }
-    let missing = merged.pins_missing_from(sent);
-    if missing.is_empty() { Ok(()) } else { Err(PeerRefusal::Unpinned(missing)) }
-}
-
-fn reason_for(refusal: Refusal) -> PeerRefusal {
-    match refusal {
-        Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
-        Refusal::Overloaded => PeerRefusal::Overloaded,
-        Refusal::Collected => PeerRefusal::Collected,
-        Refusal::TooManyPins => PeerRefusal::TooManyPins,
-        _ => PeerRefusal::Lost,
-    }
-}
-
-/// Replies with the merged record of a register, in which a proposer can see this node's promise or vote. The
-/// reply does not count as an acknowledgement of a plain write.
-fn send_register(
-    from: NodeId,
-    request: RequestId,
-    slot: Slot,
-    lsn: Lsn,
-    record: Record,
-    env: &mut ReplicationEnv<'_>,
-) {
-    // The proposer compares node times when it gets the promises, so a vote need not carry one.
-    let wants_time = !record.is_settled();
-    let reply = env.node.slots.reply(slot, Some(record));
-    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time });
-}
-
 /// Handles a coordinator's read.
 pub fn on_fetch(
     from: NodeId,
@@ -171,6 +109,40 @@ pub fn on_fetch(
     }
 }
 
+/// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
+/// that a crash cannot undo what a client has read. It does not wait for later versions: if it did, a read of a hot
+/// key might never finish.
+pub(super) fn on_read(
+    from: NodeId,
+    request: RequestId,
+    slot: Slot,
+    (lsn, read): (Lsn, ReadResult),
+    env: &mut ReplicationEnv<'_>,
+) {
+    let record = match read {
+        Ok(record) => record,
+        Err(reason) => return env.node.refuse(from, request, reason),
+    };
+    let reply = env.node.slots.reply(slot, record);
+    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time: true });
+}
+
+/// The local record if there is one, or the reason why it cannot be read.
+pub(super) type ReadResult = Result<Option<Record>, PeerRefusal>;
+
+/// Returns the result of a read, and the log position that it depends on.
+pub(super) fn result_of_read(reply: DiskReply) -> Result<(Lsn, ReadResult), UnexpectedReply> {
+    Ok(match reply {
+        DiskReply::Read { lsn, stored: Stored::Absent, .. } => (lsn, Ok(None)),
+        DiskReply::Read { lsn, stored: Stored::Present(record), .. } => (lsn, Ok(Some(record))),
+        // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
+        DiskReply::Read { lsn, stored: Stored::Lost, .. } => (lsn, Err(PeerRefusal::Lost)),
+        // A retry's read also pins its operation.
+        DiskReply::Applied { lsn, applied, .. } => (lsn, applied.into_record().map(Some).map_err(reason_for)),
+        _ => return Err(UnexpectedReply),
+    })
+}
+
 /// Handles a read that has the hash of the coordinator's record. The disk first compares only the hashes.
 pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut ReplicationEnv<'_>) {
     if let Err(reason) = check_read(fetch.digest, &fetch.key, &env.node) {
@@ -179,12 +151,6 @@ pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut Replicati
     let compare =
         DiskRequest::Compare { records: [(fetch.key.clone(), fetch.known)].into(), verifies_values: false };
     env.node.ask_disk(DiskPurpose::Replica(ReplicaPurpose::FetchUnlessEqual(from, fetch)), compare);
-}
-
-/// A read also needs a [readable](crate::local_node::LocalSlots::is_readable) slot.
-fn check_read(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(), PeerRefusal> {
-    node.check_request(digest, key)?;
-    if node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) }
 }
 
 /// Handles the disk's hash comparison for a digest read. If the hashes match, this node confirms the match
@@ -219,38 +185,72 @@ fn confirm(
     env.node.reply_when_durable(lsn, to, request, PendingReply::Equal { reply, wants_time });
 }
 
-/// The local record if there is one, or the reason why it cannot be read.
-pub(super) type ReadResult = Result<Option<Record>, PeerRefusal>;
-
-/// Returns the result of a read, and the log position that it depends on.
-pub(super) fn result_of_read(reply: DiskReply) -> Result<(Lsn, ReadResult), UnexpectedReply> {
-    Ok(match reply {
-        DiskReply::Read { lsn, stored: Stored::Absent, .. } => (lsn, Ok(None)),
-        DiskReply::Read { lsn, stored: Stored::Present(record), .. } => (lsn, Ok(Some(record))),
-        // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
-        DiskReply::Read { lsn, stored: Stored::Lost, .. } => (lsn, Err(PeerRefusal::Lost)),
-        // A retry's read also pins its operation.
-        DiskReply::Applied { lsn, applied, .. } => (lsn, applied.into_record().map(Some).map_err(reason_for)),
-        _ => return Err(UnexpectedReply),
-    })
-}
-
-/// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
-/// that a crash cannot undo what a client has read. It does not wait for later versions: if it did, a read of a hot
-/// key might never finish.
-pub(super) fn on_read(
+/// Replies with the merged record of a register, in which a proposer can see this node's promise or vote. The
+/// reply does not count as an acknowledgement of a plain write.
+fn send_register(
     from: NodeId,
     request: RequestId,
     slot: Slot,
-    (lsn, read): (Lsn, ReadResult),
+    lsn: Lsn,
+    record: Record,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let record = match read {
-        Ok(record) => record,
-        Err(reason) => return env.node.refuse(from, request, reason),
-    };
-    let reply = env.node.slots.reply(slot, record);
-    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time: true });
+    // The proposer compares node times when it gets the promises, so a vote need not carry one.
+    let wants_time = !record.is_settled();
+    let reply = env.node.slots.reply(slot, Some(record));
+    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time });
+}
+
+/// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
+/// timestamps.
+pub(super) fn admit_record(
+    digest: SlotDigest,
+    key: &Bytes,
+    record: &Record,
+    env: &mut ReplicationEnv<'_>,
+) -> Result<(), PeerRefusal> {
+    env.node.check_request(digest, key)?;
+    if env.node.slots.status_of(key) == SlotStatus::Closed {
+        return Err(PeerRefusal::Rebuilding);
+    }
+    if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
+        env.writes.dots.observe(newest, env.node.time().for_dots(env.node.now.wall));
+    }
+    Ok(())
+}
+
+/// A read also needs a [readable](crate::local_node::LocalSlots::is_readable) slot.
+fn check_read(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(), PeerRefusal> {
+    node.check_request(digest, key)?;
+    if node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) }
+}
+
+/// Checks that this replica, which has merged `sent` into `merged`, may count towards a quorum.
+pub(super) fn check_ack(
+    merged: &Record,
+    sent: &Record,
+    slot: Slot,
+    node: &LocalNode<'_>,
+) -> Result<(), PeerRefusal> {
+    // A node that has lost data may have lost a promise, a pin, or the deletion of a counter.
+    let is_readable = node.slots.statuses.status(slot) == SlotStatus::Readable;
+    planted!(CorruptReplicaVotes if merged.is_register() => let is_readable = true);
+    planted!(RebuildingReplicaAcknowledges if !merged.is_register() => let is_readable = true);
+    if !is_readable {
+        return Err(PeerRefusal::Rebuilding);
+    }
+    let missing = merged.pins_missing_from(sent);
+    if missing.is_empty() { Ok(()) } else { Err(PeerRefusal::Unpinned(missing)) }
+}
+
+fn reason_for(refusal: Refusal) -> PeerRefusal {
+    match refusal {
+        Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
+        Refusal::Overloaded => PeerRefusal::Overloaded,
+        Refusal::Collected => PeerRefusal::Collected,
+        Refusal::TooManyPins => PeerRefusal::TooManyPins,
+        _ => PeerRefusal::Lost,
+    }
 }
 
 #[cfg(test)]

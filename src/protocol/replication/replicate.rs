@@ -104,6 +104,7 @@ impl Replicate {
                     return self.on_stored(from, attempt, env);
                 }
             }
+            Event::Deadline => return self.on_deadline(attempt, env),
             Event::HintHolderAdded(fallback) => {
                 self.update_fallbacks(attempt, env, |fallbacks, write, _, node| {
                     fallbacks.on_holder_added(fallback, write, node);
@@ -111,6 +112,10 @@ impl Replicate {
             }
             Event::Hinted(from) => return self.on_hinted(from, attempt, env),
             Event::Refused { from, reason } => return self.on_refusal(from, &reason, attempt, env),
+            Event::MembersChanged if !self.is_answered => self.round.on_members_change(env),
+            Event::RingChanged { fresh } | Event::Restarted { fresh } => {
+                return self.restart(fresh, attempt, env);
+            }
             Event::Applied(Applied::Refused(_)) => self.round.quorum.decline(env.node.id),
             // The local replica has merged the record again, after a restart.
             Event::Applied(Applied::Changed { record, .. } | Applied::Unchanged { record }) => {
@@ -143,11 +148,6 @@ impl Replicate {
                     env,
                 );
             }
-            Event::MembersChanged if !self.is_answered => self.round.on_members_change(env),
-            Event::RingChanged { fresh } | Event::Restarted { fresh } => {
-                return self.restart(fresh, attempt, env);
-            }
-            Event::Deadline => return self.on_deadline(attempt, env),
             _ => {}
         }
         Progress::Pending
@@ -167,52 +167,8 @@ impl Replicate {
         });
     }
 
-    /// A replica that is being rebuilt counts only if the client has asked for a single copy.
-    fn may_count_locally(&self, attempt: &Attempt, env: &ReplicationEnv<'_>) -> bool {
-        planted!(RebuildingReplicaAcknowledges => return true);
-        env.node.slots.is_readable(&attempt.write.key) || self.round.quorum.required() == 1
-    }
-
-    /// Pins the operations that a replica has found unpinned. The record must then reach a whole quorum again.
-    fn pin(&mut self, operations: Vec<OperationId>) -> Progress {
-        if operations.is_empty() || self.is_answered {
-            return Progress::Pending;
-        }
-        operations.into_iter().for_each(|operation| self.record.announce(operation));
-        Progress::Restart
-    }
-
-    /// Calls a method of [`FallbackNodes`] with the record, provided that replicas would accept it as a hint.
-    fn update_fallbacks(
-        &mut self,
-        attempt: &Attempt,
-        env: &mut ReplicationEnv<'_>,
-        update: impl FnOnce(&mut FallbackNodes, &HintedWrite<'_>, &mut HintHolders, &mut LocalNode<'_>),
-    ) {
-        let unreachable =
-            &Vec::from_iter(self.round.quorum.unanswered().filter(|node| !env.node.can_reach(*node)));
-        let (request, key) = (attempt.request, &attempt.write.key);
-        let write = HintedWrite { request, key, record: &self.record, epoch: self.epoch, unreachable };
-        if write.prepare(&mut env.node) {
-            update(&mut self.fallbacks, &write, env.hint_holders, &mut env.node);
-        }
-    }
-
     fn on_stored(&mut self, replica: NodeId, attempt: &Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
         self.round.quorum.accept(replica);
-        self.answer_if_committed(attempt, env)
-    }
-
-    fn on_hinted(&mut self, from: NodeId, attempt: &Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
-        let Some(replica) = self.fallbacks.on_hinted(from) else { return Progress::Pending };
-        // Ignore a node that is no longer in the hint-holder list. Either it has delivered the hint already,
-        // or it holds a hint that tombstone GC does not know about.
-        if !env.hint_holders.on_hinted(Slot::of_key(&attempt.write.key), from, env.node.now.monotonic) {
-            return Progress::Pending;
-        }
-        if attempt.sloppy_slot().is_some() {
-            self.round.quorum.accept_hint_for(replica);
-        }
         self.answer_if_committed(attempt, env)
     }
 
@@ -244,6 +200,30 @@ impl Replicate {
         if self.is_answered && self.fallbacks.is_settled() { Progress::Done } else { Progress::Pending }
     }
 
+    fn on_deadline(&mut self, attempt: &Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
+        if let Err(problem) =
+            attempt.check_deadline("waiting for enough replicas to acknowledge the write", env)
+        {
+            self.fallbacks.abandon(&attempt.write.key, &mut env.node);
+            return if self.is_answered { Progress::Done } else { self.give_up(problem, attempt, env) };
+        }
+        match self.round.on_deadline(env) {
+            Timeout::Wait => Progress::Pending,
+            Timeout::GiveUp if !self.is_answered => {
+                let message = env.describe_reachable(&self.round.quorum);
+                self.give_up(Problem::new(Code::Unavailable, message), attempt, env)
+            }
+            Timeout::GiveUp | Timeout::Resend => {
+                self.round.report_silent(env);
+                if !self.is_answered {
+                    self.send(attempt, env);
+                }
+                self.update_fallbacks(attempt, env, FallbackNodes::resend);
+                self.progress()
+            }
+        }
+    }
+
     pub(super) fn give_up(
         &mut self,
         problem: Problem,
@@ -258,43 +238,32 @@ impl Replicate {
         self.progress()
     }
 
-    /// Merges a replica's record that overrides the write, which then cannot commit.
-    pub(super) fn yield_to(
-        &mut self,
-        theirs: &RecordAtEpoch,
-        attempt: &Attempt,
-        env: &mut ReplicationEnv<'_>,
-    ) {
-        if std::mem::take(&mut self.may_commit) {
-            env.node.merge(DiskPurpose::Unawaited, &attempt.write.key, theirs.clone());
-            self.fallbacks.abandon(&attempt.write.key, &mut env.node);
+    fn on_hinted(&mut self, from: NodeId, attempt: &Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
+        let Some(replica) = self.fallbacks.on_hinted(from) else { return Progress::Pending };
+        // Ignore a node that is no longer in the hint-holder list. Either it has delivered the hint already,
+        // or it holds a hint that tombstone GC does not know about.
+        if !env.hint_holders.on_hinted(Slot::of_key(&attempt.write.key), from, env.node.now.monotonic) {
+            return Progress::Pending;
         }
+        if attempt.sloppy_slot().is_some() {
+            self.round.quorum.accept_hint_for(replica);
+        }
+        self.answer_if_committed(attempt, env)
     }
 
-    fn lose_to(
+    /// Calls a method of [`FallbackNodes`] with the record, provided that replicas would accept it as a hint.
+    fn update_fallbacks(
         &mut self,
-        register: &RecordAtEpoch,
         attempt: &Attempt,
         env: &mut ReplicationEnv<'_>,
-    ) -> Progress {
-        self.yield_to(register, attempt, env);
-        let message = "the write raced with a conditional write to the same key; try again";
-        self.give_up(Problem::new(Code::NotReady, message), attempt, env)
-    }
-
-    /// Stops counting on a replica, and fails with `problem` if the write needs it.
-    fn do_without(
-        &mut self,
-        replica: NodeId,
-        problem: Problem,
-        attempt: &Attempt,
-        env: &mut ReplicationEnv<'_>,
-    ) -> Progress {
-        self.round.quorum.decline(replica);
-        if self.is_answered || self.round.is_possible(env) {
-            Progress::Pending
-        } else {
-            self.give_up(problem, attempt, env)
+        update: impl FnOnce(&mut FallbackNodes, &HintedWrite<'_>, &mut HintHolders, &mut LocalNode<'_>),
+    ) {
+        let unreachable =
+            &Vec::from_iter(self.round.quorum.unanswered().filter(|node| !env.node.can_reach(*node)));
+        let (request, key) = (attempt.request, &attempt.write.key);
+        let write = HintedWrite { request, key, record: &self.record, epoch: self.epoch, unreachable };
+        if write.prepare(&mut env.node) {
+            update(&mut self.fallbacks, &write, env.hint_holders, &mut env.node);
         }
     }
 
@@ -333,6 +302,22 @@ impl Replicate {
         self.give_up(Problem::new(Code::Unavailable, message), attempt, env)
     }
 
+    /// Stops counting on a replica, and fails with `problem` if the write needs it.
+    fn do_without(
+        &mut self,
+        replica: NodeId,
+        problem: Problem,
+        attempt: &Attempt,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
+        self.round.quorum.decline(replica);
+        if self.is_answered || self.round.is_possible(env) {
+            Progress::Pending
+        } else {
+            self.give_up(problem, attempt, env)
+        }
+    }
+
     /// Starts again under the request id `fresh`. A replica may have lost what it acknowledged before a ring change,
     /// or have acknowledged the record without a pin. So old and new acknowledgements must not count towards the same quorum.
     fn restart(&mut self, fresh: RequestId, attempt: &mut Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -356,28 +341,43 @@ impl Replicate {
         Progress::Renumbered
     }
 
-    fn on_deadline(&mut self, attempt: &Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
-        if let Err(problem) =
-            attempt.check_deadline("waiting for enough replicas to acknowledge the write", env)
-        {
+    /// A replica that is being rebuilt counts only if the client has asked for a single copy.
+    fn may_count_locally(&self, attempt: &Attempt, env: &ReplicationEnv<'_>) -> bool {
+        planted!(RebuildingReplicaAcknowledges => return true);
+        env.node.slots.is_readable(&attempt.write.key) || self.round.quorum.required() == 1
+    }
+
+    /// Pins the operations that a replica has found unpinned. The record must then reach a whole quorum again.
+    fn pin(&mut self, operations: Vec<OperationId>) -> Progress {
+        if operations.is_empty() || self.is_answered {
+            return Progress::Pending;
+        }
+        operations.into_iter().for_each(|operation| self.record.announce(operation));
+        Progress::Restart
+    }
+
+    /// Merges a replica's record that overrides the write, which then cannot commit.
+    pub(super) fn yield_to(
+        &mut self,
+        theirs: &RecordAtEpoch,
+        attempt: &Attempt,
+        env: &mut ReplicationEnv<'_>,
+    ) {
+        if std::mem::take(&mut self.may_commit) {
+            env.node.merge(DiskPurpose::Unawaited, &attempt.write.key, theirs.clone());
             self.fallbacks.abandon(&attempt.write.key, &mut env.node);
-            return if self.is_answered { Progress::Done } else { self.give_up(problem, attempt, env) };
         }
-        match self.round.on_deadline(env) {
-            Timeout::Wait => Progress::Pending,
-            Timeout::GiveUp if !self.is_answered => {
-                let message = env.describe_reachable(&self.round.quorum);
-                self.give_up(Problem::new(Code::Unavailable, message), attempt, env)
-            }
-            Timeout::GiveUp | Timeout::Resend => {
-                self.round.report_silent(env);
-                if !self.is_answered {
-                    self.send(attempt, env);
-                }
-                self.update_fallbacks(attempt, env, FallbackNodes::resend);
-                self.progress()
-            }
-        }
+    }
+
+    fn lose_to(
+        &mut self,
+        register: &RecordAtEpoch,
+        attempt: &Attempt,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
+        self.yield_to(register, attempt, env);
+        let message = "the write raced with a conditional write to the same key; try again";
+        self.give_up(Problem::new(Code::NotReady, message), attempt, env)
     }
 }
 
