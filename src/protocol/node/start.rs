@@ -124,7 +124,7 @@ impl Node {
             return Err(StartError::AnotherName { found, wanted });
         }
         let previous: Option<Start> = read(meta, &MetaKey::Start)?;
-        let recovered = Recovered::parse(meta).map_err(|error| StartError::Unreadable(error.to_string()))?;
+        let recovered = Recovered::parse(meta).map_err(unreadable)?;
         let start = Start {
             // The previous run may have raised its incarnation after it started, to supersede a gossip entry
             // about this node that had a higher incarnation. So check the node's stored entry too.
@@ -141,7 +141,7 @@ impl Node {
         };
         let mut members = recovered.members.iter().map(|member| &member.entry);
         let mut previous_entry = members.find(|entry| entry.id == identity.node).cloned();
-        let ring = SavedRing::parse(meta).map_err(|error| StartError::Unreadable(error.to_string()))?;
+        let ring = SavedRing::parse(meta).map_err(unreadable)?;
         if let (Some(entry), Some(member)) = (&mut previous_entry, ring.member(identity.node)) {
             (entry.zone, entry.weight) = (member.zone.clone(), member.weight);
         }
@@ -153,26 +153,20 @@ impl Node {
         ];
         let mut disk_tracker = DiskTracker::default();
         disk_tracker.persist(entries, SyncWaiter::Start(start.actor), out);
-        let mut slots = SlotTable::recover(meta.get(&MetaKey::SlotTable))
-            .map_err(|error| StartError::Unreadable(error.to_string()))?;
+        let mut slots = SlotTable::recover(meta.get(&MetaKey::SlotTable)).map_err(unreadable)?;
         if !is_first {
             slots.close_until_confirmed();
         }
-        let unreadable = |error: codec::DecodeError| StartError::Unreadable(error.to_string());
-        let handoff = HintedHandoff::parse(meta).map_err(unreadable)?;
-        let gc_table = GcTable::parse(meta, now.monotonic).map_err(unreadable)?;
-        let synchronisation = Synchronisation::parse(meta).map_err(unreadable)?;
         let is_newcomer = recovered.cluster.is_none() || meta.contains_key(&MetaKey::Newcomer);
-        let wants_to_join = config.joins && is_newcomer;
         let state = DurableState {
             recovered,
             slots,
-            handoff,
+            handoff: HintedHandoff::parse(meta).map_err(unreadable)?,
             handover: Handover::at_startup(),
-            gc_table,
+            gc_table: GcTable::parse(meta, now.monotonic).map_err(unreadable)?,
             ring,
-            synchronisation,
-            wants_to_join,
+            synchronisation: Synchronisation::parse(meta).map_err(unreadable)?,
+            wants_to_join: config.joins && is_newcomer,
             log_end: end,
         };
         Ok(Node::assemble(config, start, (own, boot_record), state, disk_tracker, now, rng))
@@ -210,7 +204,7 @@ impl Node {
         let incarnation = Incarnation(least.saturating_add(rng.below(INCARNATION_OFFSETS)));
         let start = Start { incarnation, actor: Actor(rng.bits()) };
         let mut own = own_entry(&config, &identity, start.incarnation, Some(known), out);
-        // An earlier recovery that is missing from `known` has opened no slot; see `antientropy::rebuild`. The
+        // An earlier recovery that is missing from `known` has opened no slot; see `repair::rebuild`. The
         // step is random only in case that process is still running.
         let step = rng.between(UNHEARD_GENERATIONS_MAX + 1, GENERATION_STEP_MAX);
         own.amnesia = known.amnesia.saturating_add(step as u32);
@@ -238,25 +232,14 @@ impl Node {
         config: NodeConfig,
         start: Start,
         (own, boot_record): (Entry, OwnBootRecord),
-        state: DurableState,
+        mut state: DurableState,
         disk_tracker: DiskTracker,
         now: Now,
         mut rng: Rng,
     ) -> Node {
         let id = own.id;
-        let DurableState {
-            recovered,
-            slots,
-            mut handoff,
-            handover,
-            gc_table,
-            ring,
-            synchronisation,
-            wants_to_join,
-            log_end,
-        } = state;
-        handoff.number_from(rng.bits());
-        let membership = Membership::new(&config, own, boot_record, recovered, rng.fork());
+        state.handoff.number_from(rng.bits());
+        let membership = Membership::new(&config, own, boot_record, state.recovered, rng.fork());
         let antientropy = AntiEntropy::new(id, &config.antientropy, rng.fork());
         Node {
             run_state: RunState::Starting,
@@ -265,21 +248,21 @@ impl Node {
             next_deadline: Moment::NEVER,
             pause_detector: PauseDetector::default(),
             membership,
-            ring: RingManager::new(id, ring, wants_to_join),
-            synchronisation,
+            ring: RingManager::new(id, state.ring, state.wants_to_join),
+            synchronisation: state.synchronisation,
             disk_space: DiskSpace::UNKNOWN,
             view: None,
             coordinator: Coordinator::new(&mut rng),
             writes: WriteState::new(start.actor, now),
             reads: ReadState::default(),
-            steady: SteadyPeriod::new(log_end),
+            steady: SteadyPeriod::new(state.log_end),
             disk_tracker,
-            recovery: Recovery::new(slots),
+            recovery: Recovery::new(state.slots),
             antientropy,
             collector: Collector::new(id, &config.gc, rng.bits()),
-            gc_table,
-            handoff,
-            handover,
+            gc_table: state.gc_table,
+            handoff: state.handoff,
+            handover: state.handover,
             reports: PeerReports::default(),
             counts: Counts::default(),
             rng,
@@ -326,6 +309,10 @@ fn own_entry(
         own.phase = previous.phase;
     }
     own
+}
+
+fn unreadable(error: impl ToString) -> StartError {
+    StartError::Unreadable(error.to_string())
 }
 
 fn read<T: DeserializeOwned>(
