@@ -1,6 +1,5 @@
 //! Connects anti-entropy to the rest of the node.
 
-use starling_core::causality::{Change, RecordAge};
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
@@ -11,11 +10,11 @@ use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
+use crate::local_node::RecordAtEpoch;
 use crate::membership::Membership;
 use crate::output::Output;
 use crate::recovery::Event;
 use crate::repair::antientropy::{AntiEntropy, Effect};
-use starling_storage::op::DiskRequest;
 
 impl Node {
     pub(super) fn on_antientropy_message(
@@ -74,16 +73,10 @@ impl Node {
                     self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);
                 }
                 Effect::Merge { token, key, record, epoch } => {
-                    // As with any record from another node, its timestamps advance the local clock.
-                    if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-                        self.writes.dots.observe(newest, self.membership.time(now).for_dots(now.wall));
-                    }
-                    let slot = Slot::of_key(&key);
-                    let age = RecordAge { read: epoch, committed: self.gc_table.newest(slot).committed };
-                    let change =
-                        Change::Merge { record, own: self.writes.dots.actor(), age, is_write_back: false };
-                    let request = DiskRequest::Update { slot, key, change };
-                    self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);
+                    // Anti-entropy starts only once the node has a ring.
+                    let Some((_, mut env)) = self.replication(now, out) else { continue };
+                    env.observe(&record);
+                    env.node.merge(DiskPurpose::AntiEntropy(token.0), &key, RecordAtEpoch { record, epoch });
                 }
             }
         }

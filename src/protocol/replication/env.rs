@@ -90,6 +90,13 @@ impl ReplicationEnv<'_> {
         u128::from(self.node.peers.clock_offset().unsigned_abs()) > CLOCK_SKEW_MAX.as_millis()
     }
 
+    /// Advances the hybrid clock towards the timestamps of another node's record.
+    pub fn observe(&mut self, record: &Record) {
+        if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
+            self.writes.dots.observe(newest, self.node.time().for_dots(self.node.now.wall));
+        }
+    }
+
     /// When to check again on replicas that have just become unreachable. Until then they may come back, or
     /// reply to messages already sent.
     #[must_use]

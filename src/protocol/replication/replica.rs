@@ -213,9 +213,7 @@ pub(super) fn admit_record(
     if env.node.slots.status_of(key) == SlotStatus::Closed {
         return Err(PeerRefusal::Rebuilding);
     }
-    if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-        env.writes.dots.observe(newest, env.node.time().for_dots(env.node.now.wall));
-    }
+    env.observe(record);
     Ok(())
 }
 
