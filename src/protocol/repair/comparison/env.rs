@@ -79,18 +79,14 @@ pub struct Counts {
 /// The state that all sessions and rebuilds share.
 #[derive(Debug)]
 pub(in crate::repair) struct Resources {
-    pub(in crate::repair) budget: RepairBudget,
-    pub(in crate::repair) counts: Counts,
+    pub(crate) budget: RepairBudget,
+    pub(crate) counts: Counts,
     /// The last number used for a request to a peer or to the disk.
-    pub(in crate::repair) next: u64,
+    pub(crate) next: u64,
 }
 
 impl Resources {
-    pub(in crate::repair) fn env<'a>(
-        &'a mut self,
-        now: Moment,
-        out: &'a mut Vec<Effect>,
-    ) -> AntiEntropyEnv<'a> {
+    pub(crate) fn env<'a>(&'a mut self, now: Moment, out: &'a mut Vec<Effect>) -> AntiEntropyEnv<'a> {
         let Resources { budget, counts, next } = self;
         AntiEntropyEnv { now, budget, counts, next, out }
     }
@@ -98,47 +94,47 @@ impl Resources {
 
 /// The state that a session can use while handling one input.
 pub(in crate::repair) struct AntiEntropyEnv<'a> {
-    pub(in crate::repair) now: Moment,
-    pub(in crate::repair) budget: &'a mut RepairBudget,
-    pub(in crate::repair) counts: &'a mut Counts,
+    pub(crate) now: Moment,
+    pub(crate) budget: &'a mut RepairBudget,
+    pub(crate) counts: &'a mut Counts,
     next: &'a mut u64,
-    pub(in crate::repair) out: &'a mut Vec<Effect>,
+    pub(crate) out: &'a mut Vec<Effect>,
 }
 
 impl AntiEntropyEnv<'_> {
     /// A number that has not been used before in this run.
-    pub(in crate::repair) fn number(&mut self) -> u64 {
+    pub(crate) fn number(&mut self) -> u64 {
         *self.next = self.next.wrapping_add(1);
         *self.next
     }
 
     /// Sends a request to the local disk.
-    pub(in crate::repair) fn ask(&mut self, request: DiskRequest) -> Token {
+    pub(crate) fn ask(&mut self, request: DiskRequest) -> Token {
         let token = Token(self.number());
         self.out.push(Effect::Disk { token, request });
         token
     }
 
     /// Asks the local disk to merge another replica's record.
-    pub(in crate::repair) fn merge(&mut self, key: Bytes, record: Record, epoch: GcEpoch) -> Token {
+    pub(crate) fn merge(&mut self, key: Bytes, record: Record, epoch: GcEpoch) -> Token {
         let token = Token(self.number());
         self.out.push(Effect::Merge { token, key, record, epoch });
         token
     }
 
     /// Requests the next page of a slot's keys.
-    pub(in crate::repair) fn list(&mut self, slot: Slot, after: Option<Bytes>) -> Token {
+    pub(crate) fn list(&mut self, slot: Slot, after: Option<Bytes>) -> Token {
         self.ask(DiskRequest::List { slot, after, keys_max: PAGE_KEYS })
     }
 
     /// Reads as many of these keys as fit in one message, starting from the first.
-    pub(in crate::repair) fn read<'k>(&mut self, keys: impl IntoIterator<Item = &'k Bytes>) -> Token {
+    pub(crate) fn read<'k>(&mut self, keys: impl IntoIterator<Item = &'k Bytes>) -> Token {
         let keys = keys.into_iter().take(RECORDS_PER_MESSAGE).cloned().collect();
         self.ask(DiskRequest::ReadMany { keys, bytes_max: RECORD_BYTES_PER_MESSAGE, may_wait: true })
     }
 
     /// Sends a message to another replica and charges the repair budget.
-    pub(in crate::repair) fn send(&mut self, to: NodeId, message: AntiEntropyMessage) {
+    pub(crate) fn send(&mut self, to: NodeId, message: AntiEntropyMessage) {
         let bytes = message.wire_bytes();
         self.counts.bytes_sent += bytes;
         self.budget.charge(self.now, 0, bytes);
@@ -146,12 +142,7 @@ impl AntiEntropyEnv<'_> {
     }
 
     /// Sends records and charges the repair budget. Returns their size in bytes.
-    pub(in crate::repair) fn send_records(
-        &mut self,
-        to: NodeId,
-        digest: PairDigest,
-        items: Vec<Item>,
-    ) -> u64 {
+    pub(crate) fn send_records(&mut self, to: NodeId, digest: PairDigest, items: Vec<Item>) -> u64 {
         if items.is_empty() {
             return 0;
         }

@@ -31,24 +31,24 @@ pub(in crate::repair) enum ListingProgress {
 
 impl Listing {
     /// Creates a listing without requesting anything yet.
-    pub(in crate::repair) fn new(slot: Slot) -> Listing {
+    pub(crate) fn new(slot: Slot) -> Listing {
         Listing { slot, entries: Vec::new(), after: None, token: None }
     }
 
     /// Requests the next page, unless a request is in flight.
-    pub(in crate::repair) fn ask(&mut self, env: &mut AntiEntropyEnv<'_>) {
+    pub(crate) fn ask(&mut self, env: &mut AntiEntropyEnv<'_>) {
         if self.token.is_none() {
             self.token = Some(env.list(self.slot, self.after.clone()));
         }
     }
 
     /// Whether the reply with this token belongs to this listing.
-    pub(in crate::repair) fn awaits(&self, token: Token) -> bool {
+    pub(crate) fn awaits(&self, token: Token) -> bool {
         self.token == Some(token)
     }
 
     /// Handles a page.
-    pub(in crate::repair) fn on_page(
+    pub(crate) fn on_page(
         &mut self,
         token: Token,
         page: Option<Page>,
@@ -70,7 +70,7 @@ impl Listing {
     }
 
     /// The listed slot.
-    pub(in crate::repair) fn slot(&self) -> Slot {
+    pub(crate) fn slot(&self) -> Slot {
         self.slot
     }
 }

@@ -11,15 +11,15 @@ use super::env::AntiEntropyEnv;
 /// When a request is resent.
 pub(in crate::repair) struct Retries {
     /// The delay before an unanswered request is resent. Doubles each time.
-    pub(in crate::repair) pause: Duration,
+    pub(crate) pause: Duration,
     /// How many times the request is sent before it is abandoned.
-    pub(in crate::repair) attempts: u32,
+    pub(crate) attempts: u32,
 }
 
 impl Retries {
     /// A rebuild waits longer for a source that is far away, but only up to a limit, however long earlier
     /// replies took.
-    pub(in crate::repair) fn of_rebuild(round_trip: Duration) -> Retries {
+    pub(crate) fn of_rebuild(round_trip: Duration) -> Retries {
         let pause = (round_trip * 2).clamp(Duration::from_millis(500), Duration::from_secs(1));
         Retries { pause, attempts: 5 }
     }
@@ -27,18 +27,18 @@ impl Retries {
 
 #[derive(Debug)]
 pub(in crate::repair) struct PendingRequest {
-    pub(in crate::repair) id: QuestionId,
+    pub(crate) id: QuestionId,
     /// When the request was first sent.
-    pub(in crate::repair) sent: Moment,
-    pub(in crate::repair) again_at: Moment,
+    pub(crate) sent: Moment,
+    pub(crate) again_at: Moment,
     to: NodeId,
-    pub(in crate::repair) message: AntiEntropyMessage,
+    pub(crate) message: AntiEntropyMessage,
     pause: Duration,
     resends_left: u32,
 }
 
 impl PendingRequest {
-    pub(in crate::repair) fn ask(
+    pub(crate) fn ask(
         to: NodeId,
         Retries { pause, attempts }: Retries,
         message: impl FnOnce(QuestionId) -> AntiEntropyMessage,
@@ -51,12 +51,12 @@ impl PendingRequest {
     }
 
     /// Restarts the timeout.
-    pub(in crate::repair) fn postpone(&mut self, now: Moment) {
+    pub(crate) fn postpone(&mut self, now: Moment) {
         self.again_at = now + self.pause;
     }
 
     /// Resends the request if that is due. Returns false if it should be abandoned instead.
-    pub(in crate::repair) fn resend_if_due(&mut self, env: &mut AntiEntropyEnv<'_>) -> bool {
+    pub(crate) fn resend_if_due(&mut self, env: &mut AntiEntropyEnv<'_>) -> bool {
         if env.now < self.again_at {
             return true;
         }

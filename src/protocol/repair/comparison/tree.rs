@@ -44,12 +44,12 @@ pub(in crate::repair) struct SlotSums {
 }
 
 impl SlotSums {
-    pub(in crate::repair) fn new(first: Slot, last: Slot, sums: Vec<(Slot, Option<SlotSum>)>) -> SlotSums {
+    pub(crate) fn new(first: Slot, last: Slot, sums: Vec<(Slot, Option<SlotSum>)>) -> SlotSums {
         SlotSums { slots_touched: Some((first, last)), sums }
     }
 
     /// The checksum of a slot; `None` if the slot is marked as corrupt, or was not requested.
-    pub(in crate::repair) fn get(&self, slot: Slot) -> Option<SlotSum> {
+    pub(crate) fn get(&self, slot: Slot) -> Option<SlotSum> {
         let (first, last) = self.slots_touched?;
         if slot < first || slot > last {
             return None;
@@ -62,7 +62,7 @@ impl SlotSums {
 
     /// The hash of a range of whole slots. A slot that is marked as corrupt contributes an impossible value,
     /// so that it matches neither an empty slot nor the peer's contents.
-    pub(in crate::repair) fn hash(&self, range: HashRange, shared: &SharedSlots, salt: Salt) -> ContentHash {
+    pub(crate) fn hash(&self, range: HashRange, shared: &SharedSlots, salt: Salt) -> ContentHash {
         let (first, last) = range.slots();
         let begin = self.sums.partition_point(|(slot, _)| *slot < first);
         let end = self.sums.partition_point(|(slot, _)| *slot <= last);

@@ -44,11 +44,11 @@ pub(in crate::repair) struct RebuildSenders {
 /// A request for a page of the records that the requester is missing.
 #[derive(Debug)]
 pub(in crate::repair) struct PullRequest {
-    pub(in crate::repair) id: QuestionId,
-    pub(in crate::repair) salt: Salt,
-    pub(in crate::repair) slot: Slot,
-    pub(in crate::repair) after: Option<Bytes>,
-    pub(in crate::repair) held: Vec<ContentHash>,
+    pub(crate) id: QuestionId,
+    pub(crate) salt: Salt,
+    pub(crate) slot: Slot,
+    pub(crate) after: Option<Bytes>,
+    pub(crate) held: Vec<ContentHash>,
 }
 
 #[derive(Debug)]
@@ -73,19 +73,19 @@ impl RebuildSender {
 
 impl RebuildSenders {
     /// Whether one of the replies in progress is waiting for the disk request with this token.
-    pub(in crate::repair) fn awaits(&self, token: Token) -> bool {
+    pub(crate) fn awaits(&self, token: Token) -> bool {
         self.running.contains_key(&token)
     }
 
     /// Drops a peer's pulls, because the digest under which they were accepted has changed.
-    pub(in crate::repair) fn drop_pulls(&mut self, peer: NodeId) {
+    pub(crate) fn drop_pulls(&mut self, peer: NodeId) {
         self.running.retain(|_, sender| !sender.is_pull_by(peer));
         self.queued.remove(&peer);
         self.paused_until.remove(&peer);
     }
 
     /// Starts comparing slots.
-    pub(in crate::repair) fn compare_slots(
+    pub(crate) fn compare_slots(
         &mut self,
         to: NodeId,
         id: QuestionId,
@@ -104,7 +104,7 @@ impl RebuildSenders {
     }
 
     /// Queues a pull, in place of any earlier one for the same slot.
-    pub(in crate::repair) fn queue_pull(&mut self, to: NodeId, request: PullRequest) {
+    pub(crate) fn queue_pull(&mut self, to: NodeId, request: PullRequest) {
         let queue = self.queued.entry(to).or_default();
         if let Some(earlier) = queue.iter_mut().find(|earlier| earlier.slot == request.slot) {
             *earlier = request;
@@ -114,7 +114,7 @@ impl RebuildSenders {
     }
 
     /// When to call [`start_pulls`](Self::start_pulls) because a pause ends.
-    pub(in crate::repair) fn due(&self) -> Moment {
+    pub(crate) fn due(&self) -> Moment {
         let is_waiting = |peer: &&NodeId| !self.running.values().any(|other| other.is_pull_by(**peer));
         self.queued
             .keys()
@@ -126,7 +126,7 @@ impl RebuildSenders {
     }
 
     /// Starts the next pull of each peer that has none in progress, and is not paused.
-    pub(in crate::repair) fn start_pulls(
+    pub(crate) fn start_pulls(
         &mut self,
         slot_status: impl Fn(Slot) -> SlotStatus,
         env: &mut AntiEntropyEnv<'_>,
@@ -154,7 +154,7 @@ impl RebuildSenders {
     }
 
     /// Replies that this node cannot supply the slot's contents.
-    pub(in crate::repair) fn decline(to: NodeId, id: QuestionId, env: &mut AntiEntropyEnv<'_>) {
+    pub(crate) fn decline(to: NodeId, id: QuestionId, env: &mut AntiEntropyEnv<'_>) {
         env.send(
             to,
             AntiEntropyMessage::PulledRecords { id, items: Vec::new(), next: None, is_whole: false },
@@ -162,7 +162,7 @@ impl RebuildSenders {
     }
 
     /// Handles the local sums of the compared slots.
-    pub(in crate::repair) fn on_sums(
+    pub(crate) fn on_sums(
         &mut self,
         token: Token,
         sums: &SlotSums,
@@ -197,7 +197,7 @@ impl RebuildSenders {
     }
 
     /// Handles a page of the slot's keys.
-    pub(in crate::repair) fn on_page(
+    pub(crate) fn on_page(
         &mut self,
         token: Token,
         page: Option<Page>,
@@ -229,7 +229,7 @@ impl RebuildSenders {
     }
 
     /// Sends the records that the requester is missing, now that they have been read.
-    pub(in crate::repair) fn on_read(
+    pub(crate) fn on_read(
         &mut self,
         token: Token,
         found: Vec<(Bytes, Stored)>,

@@ -32,31 +32,31 @@ const RETRY_TAKEN_SLOT_AFTER: Duration = Duration::from_millis(20);
 /// The progress of copying from one source.
 #[derive(Debug)]
 pub(in crate::repair) struct RebuildSource {
-    pub(in crate::repair) shared: Arc<SharedSlots>,
+    pub(crate) shared: Arc<SharedSlots>,
     /// The shared slots that the source already stored before the current ring change.
     present: SlotSet,
     /// Whether the source has replied under the current digest, which confirms this node's amnesia generation
     /// and ring version.
-    pub(in crate::repair) is_fenced: bool,
+    pub(crate) is_fenced: bool,
     /// Slots that the source has compared under the current digest. Its replies carried their GC epochs.
     compared: SlotSet,
     /// Slots that the source has just compared. The rebuild has yet to check whether they may accept writes
     /// again.
-    pub(in crate::repair) newly_compared: Vec<Slot>,
+    pub(crate) newly_compared: Vec<Slot>,
     /// Slots that were copied while the source could serve reads for them.
-    pub(in crate::repair) copied: SlotSet,
+    pub(crate) copied: SlotSet,
     /// Slots that were copied while the source could not serve reads for them, so its copy may have been
     /// incomplete.
-    pub(in crate::repair) copied_while_unreadable: SlotSet,
+    pub(crate) copied_while_unreadable: SlotSet,
     /// Slots added to `copied` or `copied_while_unreadable` since the last completeness check.
-    pub(in crate::repair) newly_copied: Vec<Slot>,
+    pub(crate) newly_copied: Vec<Slot>,
     /// Slots that the source cannot serve reads for, according to its last reply.
-    pub(in crate::repair) unreadable: SlotSet,
+    pub(crate) unreadable: SlotSet,
     /// Slots that are still to be compared in this round.
-    pub(in crate::repair) to_compare: VecDeque<Slot>,
+    pub(crate) to_compare: VecDeque<Slot>,
     /// Slots that differ and are still to be pulled in this round.
-    pub(in crate::repair) differing: VecDeque<Slot>,
-    pub(in crate::repair) step: Step,
+    pub(crate) differing: VecDeque<Slot>,
+    pub(crate) step: Step,
     pub(super) pulls: Pulls,
     /// After a failure, no new request is sent before this moment.
     paused_until: Moment,
@@ -80,27 +80,27 @@ pub(in crate::repair) enum Step {
 
 /// A source's reply to a comparison.
 pub(in crate::repair) struct SlotComparison<'a> {
-    pub(in crate::repair) differing: &'a [Slot],
-    pub(in crate::repair) unreadable: &'a [Slot],
-    pub(in crate::repair) closed: &'a [Slot],
+    pub(crate) differing: &'a [Slot],
+    pub(crate) unreadable: &'a [Slot],
+    pub(crate) closed: &'a [Slot],
 }
 
 /// The state of the whole rebuild, as needed by one source's step.
 pub(in crate::repair) struct Context<'a> {
-    pub(in crate::repair) node: NodeId,
+    pub(crate) node: NodeId,
     /// The slots to copy.
-    pub(in crate::repair) wanted: &'a SlotSet,
+    pub(crate) wanted: &'a SlotSet,
     /// The subset of `wanted` that this node has lost. The other wanted slots are being moved by a ring
     /// change, and are copied only from their old replicas.
-    pub(in crate::repair) rebuildable: &'a SlotSet,
-    pub(in crate::repair) others: &'a BTreeMap<NodeId, Box<RebuildSource>>,
+    pub(crate) rebuildable: &'a SlotSet,
+    pub(crate) others: &'a BTreeMap<NodeId, Box<RebuildSource>>,
     /// The average size of the pages that had records.
-    pub(in crate::repair) page_bytes: u64,
+    pub(crate) page_bytes: u64,
 }
 
 impl RebuildSource {
     /// `copied` holds the slots that were already copied from this source.
-    pub(in crate::repair) fn new(
+    pub(crate) fn new(
         shared: Arc<SharedSlots>,
         present: SlotSet,
         copied: SlotSet,
@@ -125,7 +125,7 @@ impl RebuildSource {
     }
 
     /// Schedules a quick retry after the source refused a request.
-    pub(in crate::repair) fn on_refused(&mut self, id: QuestionId, now: Moment) {
+    pub(crate) fn on_refused(&mut self, id: QuestionId, now: Moment) {
         let until = now + ROUND_PAUSE / 4;
         if matches!(&self.step, Step::ComparingSlots { request, .. } if request.id == id) {
             self.abandon_comparison(until);
@@ -136,7 +136,7 @@ impl RebuildSource {
     }
 
     /// Stops pulling the other slots. They are compared again in the next round, if they are still wanted.
-    pub(in crate::repair) fn retain_pulls(&mut self, now: Moment, is_kept: impl Fn(Slot) -> bool) {
+    pub(crate) fn retain_pulls(&mut self, now: Moment, is_kept: impl Fn(Slot) -> bool) {
         let is_listing_other = matches!(&self.step, Step::Listing { listing } if !is_kept(listing.slot()));
         if (self.pulls.retain(is_kept) && matches!(self.step, Step::AwaitingPulls)) || is_listing_other {
             self.step = Step::Idle { until: now };
@@ -151,11 +151,11 @@ impl RebuildSource {
     }
 
     /// Whether the source has confirmed this node's amnesia generation and sent the slot's GC epochs.
-    pub(in crate::repair) fn has_compared(&self, slot: Slot) -> bool {
+    pub(crate) fn has_compared(&self, slot: Slot) -> bool {
         self.is_fenced && (self.compared.contains(slot) || self.copied.contains(slot))
     }
 
-    pub(in crate::repair) fn is_listing(&self, token: Token) -> bool {
+    pub(crate) fn is_listing(&self, token: Token) -> bool {
         matches!(&self.step, Step::Listing { listing } if listing.awaits(token))
     }
 
@@ -163,7 +163,7 @@ impl RebuildSource {
         self.pulls.contains(slot) || matches!(&self.step, Step::Listing { listing } if listing.slot() == slot)
     }
 
-    pub(in crate::repair) fn due(&self) -> Moment {
+    pub(crate) fn due(&self) -> Moment {
         self.pulls.due().min(match &self.step {
             Step::Idle { until } | Step::Throttled { until } => *until,
             Step::ComparingSlots { request, .. } => request.again_at,
@@ -171,7 +171,7 @@ impl RebuildSource {
         })
     }
 
-    pub(in crate::repair) fn on_deadline(&mut self, context: &Context<'_>, env: &mut AntiEntropyEnv<'_>) {
+    pub(crate) fn on_deadline(&mut self, context: &Context<'_>, env: &mut AntiEntropyEnv<'_>) {
         self.pulls.resend(env);
         if !self.pulls.ended.is_empty() {
             self.on_pulls_advanced(context, env.now);
@@ -193,7 +193,7 @@ impl RebuildSource {
     }
 
     /// Records the pulls that have ended, and schedules the next step if it was waiting for them.
-    pub(in crate::repair) fn on_pulls_advanced(&mut self, context: &Context<'_>, now: Moment) {
+    pub(crate) fn on_pulls_advanced(&mut self, context: &Context<'_>, now: Moment) {
         for (slot, is_complete) in std::mem::take(&mut self.pulls.ended) {
             if !is_complete {
                 self.paused_until = now + ROUND_PAUSE;
@@ -270,7 +270,7 @@ impl RebuildSource {
         !self.to_compare.is_empty()
     }
 
-    pub(in crate::repair) fn compare_slots(
+    pub(crate) fn compare_slots(
         &mut self,
         context: &Context<'_>,
         sums: &SlotSums,
@@ -294,7 +294,7 @@ impl RebuildSource {
         self.step = Step::ComparingSlots { request, slots };
     }
 
-    pub(in crate::repair) fn on_slots_compared(
+    pub(crate) fn on_slots_compared(
         &mut self,
         context: &Context<'_>,
         id: QuestionId,
@@ -342,11 +342,11 @@ impl RebuildSource {
         is_news
     }
 
-    pub(in crate::repair) fn is_copied(&self, slot: Slot) -> bool {
+    pub(crate) fn is_copied(&self, slot: Slot) -> bool {
         self.copied.contains(slot) || self.copied_while_unreadable.contains(slot)
     }
 
-    pub(in crate::repair) fn on_page(
+    pub(crate) fn on_page(
         &mut self,
         context: &Context<'_>,
         token: Token,
