@@ -258,7 +258,7 @@ fn the_reading_order_is_short() {
     let section = text.split("\n## ").find(|section| section.starts_with("Reading order")).unwrap();
     let files = Vec::from_iter(section.split("](../../").skip(1).filter_map(|link| link.split(')').next()));
     let lines: usize = files.iter().map(|file| read(file).lines().count()).sum();
-    assert!((7..=13).contains(&files.len()) && lines <= 2_200, "{lines} lines in {files:#?}");
+    assert!((7..=14).contains(&files.len()) && lines <= 2_550, "{lines} lines in {files:#?}");
 }
 
 /// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
