@@ -52,14 +52,12 @@ impl Node {
         let purpose = self.disk_tracker.take_purpose_of(&reply).ok_or(UnexpectedReply)?;
         self.observe(now, &purpose, &mut reply, out);
         match (purpose, reply) {
-            (DiskPurpose::Operation(request), reply) => {
-                self.with_disk_handler(now, out, |handler| handler.on_own_write(request, reply))
-            }
-            (DiskPurpose::OwnRead(request, slot), reply) => {
-                self.with_disk_handler(now, out, |handler| handler.on_own_read(request, slot, reply))
-            }
-            (DiskPurpose::Replica(purpose), reply) => {
-                self.with_disk_handler(now, out, |handler| handler.on_replica(purpose, reply))
+            (
+                purpose @ (DiskPurpose::Operation(_) | DiskPurpose::OwnRead(..) | DiskPurpose::Replica(_)),
+                reply,
+            ) => {
+                let (coordinator, mut env) = self.replication(now, out).ok_or(UnexpectedReply)?;
+                DiskHandler { coordinator, env: &mut env }.on_reply(purpose, reply)
             }
             (DiskPurpose::Hints(purpose), reply) => {
                 let (_, mut env) = self.hinted_handoff(now, out).ok_or(UnexpectedReply)?;
@@ -148,16 +146,6 @@ impl Node {
     fn steady_ring(&self) -> Option<RingVersion> {
         let view = self.view.as_ref().filter(|view| !view.is_changing())?;
         self.recovery.slots().is_intact().then(|| view.version())
-    }
-
-    fn with_disk_handler(
-        &mut self,
-        now: Now,
-        out: &mut Vec<Output>,
-        call: impl FnOnce(&mut DiskHandler<'_, '_>) -> Result<(), UnexpectedReply>,
-    ) -> Result<(), UnexpectedReply> {
-        let (coordinator, mut env) = self.replication(now, out).ok_or(UnexpectedReply)?;
-        call(&mut DiskHandler { coordinator, env: &mut env })
     }
 
     /// Resumes the waiter once the log is synced up to `lsn`, which may be immediately.

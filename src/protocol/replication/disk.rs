@@ -2,7 +2,6 @@
 
 use starling_core::causality::Applied;
 use starling_core::id::{Lsn, RequestId};
-use starling_core::ring::slot::Slot;
 use starling_core::wire::changes::HistoryMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_storage::op::DiskReply;
@@ -13,7 +12,7 @@ use super::operation::Event;
 use super::ranges::{insert, key_pages};
 use super::reads::direct_read;
 use super::replica;
-use crate::disk_tracker::{PendingReply, ReplicaPurpose, ReplicationWaiter, UnexpectedReply};
+use crate::disk_tracker::{DiskPurpose, PendingReply, ReplicaPurpose, ReplicationWaiter, UnexpectedReply};
 
 /// Replication's receiver of disk replies, for the duration of one input.
 pub struct DiskHandler<'a, 'env> {
@@ -22,39 +21,34 @@ pub struct DiskHandler<'a, 'env> {
 }
 
 impl DiskHandler<'_, '_> {
-    /// Handles the result of a local write by an operation that this node coordinates.
-    pub fn on_own_write(&mut self, request: RequestId, reply: DiskReply) -> Result<(), UnexpectedReply> {
-        let DiskReply::Applied { lsn, applied, .. } = reply else { return Err(UnexpectedReply) };
-        let is_logged = !matches!(applied, Applied::Refused(_));
-        self.notify(request, Event::Applied(applied));
-        if is_logged {
-            self.wait(lsn, ReplicationWaiter::OwnWrite(request));
-        }
-        Ok(())
-    }
-
-    /// Handles the result of a local read by an operation that this node coordinates.
-    pub fn on_own_read(
-        &mut self,
-        request: RequestId,
-        slot: Slot,
-        reply: DiskReply,
-    ) -> Result<(), UnexpectedReply> {
-        match replica::result_of_read(reply)? {
-            (lsn, Ok(record)) => {
-                let reply = self.env.node.slots.reply(slot, record.clone());
-                match self.env.node.disk.wait(lsn, ReplicationWaiter::OwnRead(request, reply)) {
-                    Some(waiter) => self.on_durable(waiter),
-                    None => self.notify(request, Event::AwaitsSync(record)),
+    /// Handles the disk's reply to a request made for a coordinator, whether this node or another.
+    pub fn on_reply(&mut self, purpose: DiskPurpose, reply: DiskReply) -> Result<(), UnexpectedReply> {
+        match (purpose, reply) {
+            (DiskPurpose::Operation(request), DiskReply::Applied { lsn, applied, .. }) => {
+                let is_logged = !matches!(applied, Applied::Refused(_));
+                self.notify(request, Event::Applied(applied));
+                if is_logged {
+                    self.wait(lsn, ReplicationWaiter::OwnWrite(request));
                 }
             }
-            (_, Err(reason)) => self.notify(request, Event::Refused { from: self.env.node.id, reason }),
+            (DiskPurpose::OwnRead(request, slot), reply) => match replica::result_of_read(reply)? {
+                (lsn, Ok(record)) => {
+                    let reply = self.env.node.slots.reply(slot, record.clone());
+                    match self.env.node.disk.wait(lsn, ReplicationWaiter::OwnRead(request, reply)) {
+                        Some(waiter) => self.on_durable(waiter),
+                        None => self.notify(request, Event::AwaitsSync(record)),
+                    }
+                }
+                (_, Err(reason)) => self.notify(request, Event::Refused { from: self.env.node.id, reason }),
+            },
+            (DiskPurpose::Replica(purpose), reply) => self.on_replica(purpose, reply)?,
+            _ => return Err(UnexpectedReply),
         }
         Ok(())
     }
 
     /// Handles the disk's reply for a request that this node serves as a replica.
-    pub fn on_replica(&mut self, purpose: ReplicaPurpose, reply: DiskReply) -> Result<(), UnexpectedReply> {
+    fn on_replica(&mut self, purpose: ReplicaPurpose, reply: DiskReply) -> Result<(), UnexpectedReply> {
         let env = &mut *self.env;
         match (purpose, reply) {
             (ReplicaPurpose::Replicate(pending), DiskReply::Applied { lsn, applied, .. }) => {

@@ -134,21 +134,8 @@ impl Harness {
         self.positions.get(key).copied().unwrap_or_default()
     }
 
-    fn with_disk_handler(&mut self, act: impl FnOnce(&mut DiskHandler<'_, '_>)) -> Vec<Output> {
-        self.with_env(|coordinator, env| act(&mut DiskHandler { coordinator, env }))
-    }
-
     fn on_disk_reply(&mut self, reply: DiskReply) -> Vec<Output> {
         match self.disk_tracker.take_purpose_of(&reply).expect("the disk replies once to each request") {
-            DiskPurpose::Operation(request) => {
-                self.with_disk_handler(|handler| handler.on_own_write(request, reply).unwrap())
-            }
-            DiskPurpose::OwnRead(request, slot) => {
-                self.with_disk_handler(|handler| handler.on_own_read(request, slot, reply).unwrap())
-            }
-            DiskPurpose::Replica(purpose) => {
-                self.with_disk_handler(|handler| handler.on_replica(purpose, reply).unwrap())
-            }
             DiskPurpose::Hints(purpose) => {
                 self.with_hints_env(|_, env| hints::on_disk(purpose, reply, env).unwrap())
             }
@@ -163,13 +150,17 @@ impl Harness {
                 ready.map_or_else(Vec::new, |waiter| self.on_synced(waiter))
             }
             DiskPurpose::Unawaited => Vec::new(),
-            other => panic!("the harness does not handle {other:?}"),
+            purpose => self.with_env(|coordinator, env| {
+                DiskHandler { coordinator, env }.on_reply(purpose, reply).unwrap()
+            }),
         }
     }
 
     fn on_synced(&mut self, waiter: SyncWaiter) -> Vec<Output> {
         match waiter {
-            SyncWaiter::Replication(waiter) => self.with_disk_handler(|handler| handler.on_durable(waiter)),
+            SyncWaiter::Replication(waiter) => {
+                self.with_env(|coordinator, env| DiskHandler { coordinator, env }.on_durable(waiter))
+            }
             SyncWaiter::RemoveHint(key, lsn) => {
                 self.with_hints_env(|_, env| env.store.on_removal_durable(key, lsn))
             }
