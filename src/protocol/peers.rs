@@ -1,5 +1,8 @@
 //! The membership information that replication and anti-entropy need.
 
+#[cfg(test)]
+pub(crate) mod testing;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 

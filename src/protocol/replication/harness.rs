@@ -5,7 +5,6 @@ mod disk;
 mod messages;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,9 +37,8 @@ use super::state::{ReadState, WriteState};
 use crate::disk_tracker::{DiskTracker, EqualReply, PendingReplicate, Reply};
 use crate::local_node::{LocalNode, LocalSlots, PeerReports, RecordAtEpoch};
 pub(super) use crate::membership::testing::active_entry as entry;
-use crate::membership::{NodeTime, ReportedTime, TimeSource};
 use crate::output::{Notice, Output};
-use crate::peers::Peers;
+use crate::peers::testing::TestPeers;
 use crate::repair::budget::RepairBudget;
 use crate::repair::handover::{ForeignRecords, Handover, offers};
 use crate::repair::hints::accept::{self, IncomingHint};
@@ -75,51 +73,6 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The key that all requests use.
 pub(super) fn key() -> Bytes {
     Bytes::from_static(b"starling")
-}
-
-/// The other members.
-#[derive(Debug, Default)]
-pub(super) struct TestPeers {
-    pub(super) unreachable: Vec<NodeId>,
-    /// How far the local wall clock is ahead of node time, in milliseconds.
-    pub(super) clock_offset: i64,
-    pub(super) is_time_unknown: bool,
-    pub(super) awaits_first_pings: bool,
-    pub(super) reported_times: Vec<(NodeId, ReportedTime)>,
-}
-
-impl Peers for TestPeers {
-    fn reported_time(&self, node: NodeId) -> Option<ReportedTime> {
-        self.reported_times.iter().find(|(peer, _)| *peer == node).map(|(_, report)| *report)
-    }
-
-    fn is_reachable(&self, node: NodeId) -> bool {
-        !self.unreachable.contains(&node)
-    }
-
-    fn address(&self, _: NodeId) -> Option<SocketAddr> {
-        None
-    }
-
-    fn name(&self, node: NodeId) -> String {
-        format!("n{}", node.0)
-    }
-
-    fn entry(&self, node: NodeId) -> Option<Entry> {
-        Some(entry(node))
-    }
-
-    fn clock_offset(&self) -> i64 {
-        self.clock_offset
-    }
-
-    fn time(&self, now: Now) -> NodeTime {
-        let (now, is_known) =
-            (WallTime(now.wall.0.saturating_add_signed(-self.clock_offset)), !self.is_time_unknown);
-        let source = if is_known { TimeSource::Majority } else { TimeSource::Unverified };
-        let source = if self.awaits_first_pings { TimeSource::FirstPings } else { source };
-        NodeTime { now, source, is_settled: is_known && self.clock_offset == 0 }
-    }
 }
 
 fn view(members: &[NodeId], amnesia: u32) -> RingView {

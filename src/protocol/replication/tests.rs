@@ -17,7 +17,7 @@ use starling_core::wire::client::Request;
 use starling_core::wire::peer::PeerMessage;
 
 use super::harness::*;
-use crate::output::{Destination, Output};
+use crate::output::Output;
 
 /// A coordinator in a cluster of five that replicates the key along with [`B`] and [`C`].
 fn coordinator() -> Harness {
@@ -42,15 +42,10 @@ fn fallback_nodes(harness: &Harness) -> [NodeId; 2] {
 type HintPoll = (NodeId, RequestId, Vec<Slot>);
 
 fn polls_in(out: &[Output]) -> Vec<HintPoll> {
-    out.iter()
-        .filter_map(|output| match output {
-            Output::Send {
-                to: Destination::Node { id, .. },
-                message: PeerMessage::AskHints { request, slots },
-            } => Some((*id, *request, slots.clone())),
-            _ => None,
-        })
-        .collect()
+    messages_in(out, |to, message| match message {
+        PeerMessage::AskHints { request, slots } => Some((to, *request, slots.clone())),
+        _ => None,
+    })
 }
 
 fn no_hints((_, request, slots): &HintPoll) -> PeerMessage {

@@ -5,7 +5,6 @@ mod due_keys;
 mod slow_scans;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 use bytes::Bytes;
 use starling_core::causality::{
@@ -13,13 +12,13 @@ use starling_core::causality::{
 };
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, ClusterId, Lsn};
-use starling_core::ring::entry::Entry;
 use starling_core::ring::replicas::Replicas;
-use starling_core::time::{Now, Timestamp, WallTime};
+use starling_core::time::{Timestamp, WallTime};
 
 use super::*;
+use crate::membership::ReportedTime;
 use crate::membership::testing::active_entry;
-use crate::membership::{NodeTime, ReportedTime, TimeSource};
+use crate::peers::testing::TestPeers;
 use crate::slots::gc::GcTable;
 use starling_storage::engine::Engine;
 use starling_storage::log::{LogId, Scanner};
@@ -40,45 +39,12 @@ struct Replica {
 
 type Act<'a> = Box<dyn FnOnce(&mut Collector, &mut GcEnv<'_>) + 'a>;
 
-/// The reachable nodes, and the node time that all nodes have reported.
-struct Up(Vec<NodeId>, Option<WallTime>);
-
-impl Peers for Up {
-    fn reported_time(&self, _: NodeId) -> Option<ReportedTime> {
-        self.1.map(|time| ReportedTime { time, at: Moment::NEVER, delay_max: None })
-    }
-
-    fn is_reachable(&self, node: NodeId) -> bool {
-        self.0.contains(&node)
-    }
-
-    fn entry(&self, _: NodeId) -> Option<Entry> {
-        None
-    }
-
-    fn address(&self, _: NodeId) -> Option<SocketAddr> {
-        None
-    }
-
-    fn name(&self, node: NodeId) -> String {
-        node.to_string()
-    }
-
-    fn clock_offset(&self) -> i64 {
-        0
-    }
-
-    fn time(&self, now: Now) -> NodeTime {
-        NodeTime { now: now.wall, source: TimeSource::Majority, is_settled: true }
-    }
-}
-
 /// Three nodes that each store every slot.
 struct ReplicaGroup {
     replicas: Vec<Replica>,
     view: RingView,
     now: Moment,
-    up: Up,
+    peers: TestPeers,
     /// Messages in flight: sender, receiver, message.
     network: VecDeque<(usize, usize, GcMessage)>,
     available_at: Moment,
@@ -114,7 +80,7 @@ impl ReplicaGroup {
             replicas: replicas.collect(),
             view: view(),
             now: Moment(1_000_000),
-            up: Up((1..=3).map(NodeId).collect(), None),
+            peers: TestPeers::default(),
             network: VecDeque::new(),
             available_at: Moment::default(),
             others_report_time: true,
@@ -139,7 +105,9 @@ impl ReplicaGroup {
         let replica = &mut self.replicas[at];
         let obstacle = replica.obstacle.clone();
         let node_time = WallTime(BEGIN + self.now.0 / 1_000);
-        self.up.1 = self.others_report_time.then_some(node_time);
+        let report = ReportedTime { time: node_time, at: Moment::NEVER, delay_max: None };
+        let reporters = (1..=3).filter(|_| self.others_report_time);
+        self.peers.reported_times = reporters.map(|id| (NodeId(id), report)).collect();
         let mut env = GcEnv {
             now: self.now,
             node_time,
@@ -147,7 +115,7 @@ impl ReplicaGroup {
             own: NodeId(at as u64 + 1),
             view: &self.view,
             epochs: &mut replica.epochs,
-            peers: &self.up,
+            peers: &self.peers,
             writing: replica.writing,
             available_at: self.available_at,
             obstacle: &|_| obstacle.clone(),
@@ -311,7 +279,7 @@ fn tombstone_held_by_all_replicas_is_removed_everywhere() {
     let driver = replicas.driver(&key());
     let counts = replicas.replicas[driver].collector.counts();
     assert_eq!((counts.rounds, counts.agreed, counts.collected), (1, 1, 1));
-    assert_eq!(replicas.replicas[driver].collector.waiting(&replicas.view, &replicas.up), 0);
+    assert_eq!(replicas.replicas[driver].collector.waiting(&replicas.view, &replicas.peers), 0);
 }
 
 #[test]
@@ -401,12 +369,12 @@ fn round_that_removes_some_of_its_keys_resets_the_backoff() {
 fn round_waits_for_unreachable_replicas_hints_and_recent_operations() {
     let mut replicas = ReplicaGroup::new();
     let driver = replicas.driver(&key());
-    replicas.up.0.retain(|node| *node == NodeId(driver as u64 + 1));
+    replicas.peers.unreachable = (1..=3).filter(|id| *id != driver as u64 + 1).map(NodeId).collect();
     (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
     replicas.pass(LONG, |_, _, _| true);
     let slot = Slot::of_key(&key());
     assert!(matches!(replicas.cause(driver, slot), GcCause::Unreachable(_)));
-    replicas.up.0 = (1..=3).map(NodeId).collect();
+    replicas.peers.unreachable.clear();
     let other = (driver + 1) % 3;
     let hints = Obstacle::Hints(vec![NodeId(9)]);
     replicas.replicas[other].obstacle = Some(hints.clone());

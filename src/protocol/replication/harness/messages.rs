@@ -171,6 +171,15 @@ pub(crate) fn send(to: NodeId, message: PeerMessage) -> Output {
     Output::Send { to: Destination::Node { id: to, address: None }, message }
 }
 
+/// Maps each message in `out`, with its recipient, and collects the results that are `Some`.
+pub(crate) fn messages_in<T>(out: &[Output], pick: impl Fn(NodeId, &PeerMessage) -> Option<T>) -> Vec<T> {
+    let pick = |output: &Output| match output {
+        Output::Send { to: Destination::Node { id, .. }, message } => pick(*id, message),
+        _ => None,
+    };
+    out.iter().filter_map(pick).collect()
+}
+
 /// An operation that started at [`WALL`].
 pub(crate) fn operation(nonce: u64) -> OperationId {
     OperationId { started: WALL, nonce }

@@ -6,7 +6,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
-use crate::output::{Destination, Output};
+use crate::output::Output;
 use crate::repair::handover::Handover;
 use crate::replication::harness::*;
 
@@ -23,15 +23,10 @@ fn ask_for_hints(harness: &mut Harness) -> Vec<Output> {
 }
 
 fn targets(out: &[Output]) -> Vec<(NodeId, RequestId)> {
-    out.iter()
-        .filter_map(|output| match output {
-            Output::Send {
-                to: Destination::Node { id, .. },
-                message: PeerMessage::Replicate { request, .. },
-            } => Some((*id, *request)),
-            _ => None,
-        })
-        .collect()
+    messages_in(out, |to, message| match message {
+        PeerMessage::Replicate { request, .. } => Some((to, *request)),
+        _ => None,
+    })
 }
 
 #[test]

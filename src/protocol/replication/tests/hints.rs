@@ -10,7 +10,7 @@ use starling_core::wire::client::{Level, Outcome, Request, Write};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::*;
-use crate::output::{Destination, Output};
+use crate::output::Output;
 use crate::repair::hints::store::is_replay;
 use crate::replication::harness::*;
 use starling_storage::op::{DiskRequest, MetaKey};
@@ -19,13 +19,11 @@ const REPLAY_EVERY: Duration = Duration::from_millis(100);
 
 /// The target replica and the record of the hint sent to `to`.
 fn hint_to(out: &[Output], to: NodeId) -> Option<(NodeId, Record)> {
-    out.iter().find_map(|output| match output {
-        Output::Send {
-            to: Destination::Node { id, .. },
-            message: PeerMessage::Hint { target, record, .. },
-        } if *id == to => Some((*target, record.clone())),
+    let hints = messages_in(out, |id, message| match message {
+        PeerMessage::Hint { target, record, .. } if id == to => Some((*target, record.clone())),
         _ => None,
-    })
+    });
+    hints.into_iter().next()
 }
 
 #[test]
@@ -158,15 +156,10 @@ fn hint(harness: &Harness, request: u64, record: &Record) -> PeerMessage {
 
 /// The records sent to replicas, with their request ids.
 fn replays(out: &[Output]) -> Vec<(NodeId, RequestId, Record)> {
-    out.iter()
-        .filter_map(|output| match output {
-            Output::Send {
-                to: Destination::Node { id, .. },
-                message: PeerMessage::Replicate { request, record, .. },
-            } => Some((*id, *request, record.clone())),
-            _ => None,
-        })
-        .collect()
+    messages_in(out, |to, message| match message {
+        PeerMessage::Replicate { request, record, .. } => Some((to, *request, record.clone())),
+        _ => None,
+    })
 }
 
 fn run_replay(harness: &mut Harness, after: Duration) -> Vec<(NodeId, RequestId, Record)> {

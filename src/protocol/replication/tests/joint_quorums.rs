@@ -23,11 +23,7 @@ fn changing() -> (Harness, [NodeId; 3]) {
 }
 
 fn asked(out: &[Output]) -> Vec<NodeId> {
-    let receivers = out.iter().filter_map(|output| match output {
-        Output::Send { to: Destination::Node { id, .. }, .. } => Some(*id),
-        _ => None,
-    });
-    sorted(receivers.collect())
+    sorted(messages_in(out, |to, _| Some(to)))
 }
 
 #[test]

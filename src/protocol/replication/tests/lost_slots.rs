@@ -55,11 +55,10 @@ fn answer(harness: &mut Harness, from: NodeId, request: RequestId, answer: Offer
 }
 
 fn replays(out: &[Output]) -> Vec<RequestId> {
-    let replay = |output: &Output| match output {
-        Output::Send { message: PeerMessage::Replicate { request, .. }, .. } => Some(*request),
+    messages_in(out, |_, message| match message {
+        PeerMessage::Replicate { request, .. } => Some(*request),
         _ => None,
-    };
-    out.iter().filter_map(replay).collect()
+    })
 }
 
 #[test]

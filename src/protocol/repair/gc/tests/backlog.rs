@@ -16,7 +16,7 @@ fn with_expiring_value() -> (ReplicaGroup, Record, Vec<usize>) {
 }
 
 fn take_down(replicas: &mut ReplicaGroup, at: usize) {
-    replicas.up.0.retain(|node| node.0 != at as u64 + 1);
+    replicas.peers.unreachable.push(NodeId(at as u64 + 1));
     replicas.replicas[at].collector.halt();
 }
 
@@ -36,7 +36,7 @@ fn first_reachable_replica_deletes_an_expired_value_after_the_grace_period() {
 fn nothing_is_deleted_while_gc_works() {
     let (mut replicas, ..) = with_expiring_value();
     let waiting =
-        replicas.replicas.iter().map(|replica| replica.collector.waiting(&replicas.view, &replicas.up));
+        replicas.replicas.iter().map(|replica| replica.collector.waiting(&replicas.view, &replicas.peers));
     assert_eq!(waiting.sum::<usize>(), 1, "only the driver reports the slot");
     replicas.pass(LONG, |_, _, _| true);
     assert_eq!((replicas.held(&key()), replicas.deletes), (vec![None; 3], vec![]));
@@ -67,7 +67,6 @@ fn expired_value_with_a_permanent_sibling_is_not_deleted() {
 fn tombstones_are_counted_until_gc_resumes() {
     let (mut replicas, record, order) = with_expiring_value();
     let count = |replicas: &ReplicaGroup| replicas.replicas[order[0]].collector.blocked_tombstones();
-    let all = replicas.up.0.clone();
     take_down(&mut replicas, order[2]);
     replicas.pass(SECOND * 80, |_, _, _| true);
     assert_eq!(count(&replicas), 0);
@@ -75,7 +74,7 @@ fn tombstones_are_counted_until_gc_resumes() {
     assert_eq!(count(&replicas), 1);
     replicas.pass(LONG, |_, _, _| true);
     assert_eq!((count(&replicas), replicas.deletes.len()), (1, 1));
-    replicas.up.0 = all;
+    replicas.peers.unreachable.clear();
     replicas.pass(SECOND * 2, |_, _, _| true);
     assert_eq!((count(&replicas), replicas.held(&key())), (0, vec![None; 3]));
 }

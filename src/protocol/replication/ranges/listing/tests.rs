@@ -8,8 +8,8 @@ use starling_core::wire::peer::PeerRefusal;
 
 use super::*;
 use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
-use crate::output::{Destination, Output};
-use crate::replication::harness::{B, C, Harness, OWN, key};
+use crate::output::Output;
+use crate::replication::harness::{B, C, Harness, OWN, key, messages_in};
 use starling_storage::op::Ticket;
 
 fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
@@ -101,14 +101,10 @@ fn start_with(harness: &mut Harness, r: Level) -> Vec<Output> {
 
 /// The recipient and request id of each listing request among these outputs.
 fn asked(out: &[Output]) -> Vec<(NodeId, RequestId)> {
-    let recipient_of = |output: &Output| match output {
-        Output::Send {
-            to: Destination::Node { id, .. },
-            message: PeerMessage::Keys(KeysMessage::Ask { request, .. }),
-        } => Some((*id, *request)),
+    messages_in(out, |to, message| match message {
+        PeerMessage::Keys(KeysMessage::Ask { request, .. }) => Some((to, *request)),
         _ => None,
-    };
-    out.iter().filter_map(recipient_of).collect()
+    })
 }
 
 fn answers(out: Vec<Output>) -> Vec<Answer> {
