@@ -156,7 +156,6 @@ pub struct PendingDirectRead {
     /// The key's index in its vector.
     pub place: usize,
     pub key: Bytes,
-    /// The key's slot.
     pub slot: Slot,
     /// The hash of the slot's configuration when the request arrived.
     pub digest: SlotDigest,

@@ -17,11 +17,7 @@ use starling_storage::op::DiskReply;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// A message from another node, whose identity the transport layer has verified.
-    Peer {
-        /// The sender.
-        from: NodeId,
-        message: PeerMessage,
-    },
+    Peer { from: NodeId, message: PeerMessage },
     /// A request from a client.
     Client {
         /// The connection to respond on.

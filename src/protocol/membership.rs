@@ -513,13 +513,11 @@ impl Membership {
         self.env.table.own()
     }
 
-    /// A member's entry.
     #[must_use]
     pub fn entry(&self, id: NodeId) -> Option<&Entry> {
         self.env.table.entry(id)
     }
 
-    /// A member's name.
     #[must_use]
     pub fn name(&self, id: NodeId) -> Option<&Name> {
         self.entry(id).map(|entry| &entry.name)

@@ -264,7 +264,6 @@ impl Node {
         self.membership.own().id
     }
 
-    /// The node's current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation

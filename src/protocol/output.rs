@@ -63,11 +63,7 @@ pub enum Notice {
     /// The node starts this operation to delete the key's expired values.
     DeletesExpired(Bytes, OperationId),
     /// Gossip reports a change in a member's health.
-    Health {
-        member: NodeId,
-        /// Its new health.
-        health: starling_core::wire::client::Health,
-    },
+    Health { member: NodeId, health: starling_core::wire::client::Health },
     /// The node is switching to a new actor.
     NewActor(Suspension),
     /// The disk found corruption. The node serves no reads for the affected slots until they have been

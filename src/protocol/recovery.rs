@@ -44,7 +44,6 @@ const RAISE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The node state that recovery reads.
 pub struct RecoveryEnv<'a> {
-    /// The configuration of the node.
     pub config: &'a NodeConfig,
     /// The node's view of the cluster's members.
     pub membership: &'a Membership,
@@ -67,14 +66,9 @@ pub struct RecoveryEnv<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The disk found corruption.
-    CorruptionFound {
-        /// The affected slots.
-        slots: Vec<Slot>,
-        why: CorruptionKind,
-    },
+    CorruptionFound { slots: Vec<Slot>, why: CorruptionKind },
     /// The disk has applied [`Effect::DropCorrupt`] in memory and added it to the next log group.
     CorruptDropped {
-        /// The affected slot.
         slot: Slot,
         /// The number of corrupt records dropped.
         dropped: u64,

@@ -16,11 +16,7 @@ pub struct PersistToken(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send a message; it may be lost.
-    Send {
-        /// The receiver.
-        to: Destination,
-        message: Gossip,
-    },
+    Send { to: Destination, message: Gossip },
     /// Write these metadata entries atomically (`None` removes a key), then call `Membership::persisted`.
     Persist {
         /// Passed back to `Membership::persisted`.
@@ -38,11 +34,7 @@ pub enum Effect {
     Fenced(u32),
     /// A member remembers a boot record that proves this run stale: the process was started from an old copy
     /// of its data directory, or alongside another process with the same identity. It must exit.
-    Denied {
-        by: NodeId,
-        /// The remembered record.
-        remembers: BootRecord,
-    },
+    Denied { by: NodeId, remembers: BootRecord },
     /// This node is new, but an existing member already has its name. This process must exit.
     NameTaken(Box<Entry>),
     /// A member has confirmed this node's boot claim: it knows of no later boot record.

@@ -24,7 +24,6 @@ pub enum RecoverError {
     Corrupt {
         /// Which part of the state.
         what: &'static str,
-        /// The decoding error.
         error: DecodeError,
     },
     /// An entry is empty.

@@ -62,7 +62,7 @@ impl Node {
         }
     }
 
-    /// Reports a record that anything but GC itself has changed.
+    /// Reports a changed record to GC. Not called for the changes that GC makes itself.
     pub(super) fn note_for_gc(&mut self, now: Now, slot: Slot, record: &Record, out: &mut Vec<Output>) {
         // A record without siblings is usually a promise, which a value is about to replace.
         if record.gone_from().is_some() && !record.siblings().is_empty() {

@@ -215,7 +215,6 @@ impl Node {
         }
     }
 
-    /// Answers a client's ring request.
     pub(super) fn answer_ring_request(
         &mut self,
         now: Now,

@@ -1,4 +1,4 @@
-//! The tools with which anti-entropy sessions and rebuilds compare two replicas.
+//! Code that anti-entropy sessions and rebuilds both use to compare two replicas.
 
 pub mod env;
 pub(super) mod listing;

@@ -32,20 +32,10 @@ pub trait DrivenGcRounds {
 /// Where a request came from, and where to send the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A client of this node.
-    Client {
-        /// The client's connection.
-        session: SessionId,
-        /// The client's request id.
-        id: u64,
-    },
-    /// A node that forwarded a client's request.
-    Peer {
-        /// The forwarding node.
-        node: NodeId,
-        /// The forwarding node's request id.
-        request: RequestId,
-    },
+    /// A client of this node, with its connection and its request id.
+    Client { session: SessionId, id: u64 },
+    /// A node that forwarded a client's request, with its own request id.
+    Peer { node: NodeId, request: RequestId },
     /// This node itself, which needs no response.
     Local,
 }

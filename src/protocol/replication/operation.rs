@@ -22,17 +22,9 @@ use crate::disk_tracker::{EqualReply, Reply};
 #[derive(Debug)]
 pub enum Event {
     /// A replica, which may be this node, replied to a read.
-    Fetched {
-        from: NodeId,
-        /// The replica's record and GC epochs.
-        reply: Reply,
-    },
+    Fetched { from: NodeId, reply: Reply },
     /// Another replica confirmed that its record matches the hash sent with the read.
-    Equal {
-        from: NodeId,
-        /// The matching hash and the replica's GC epochs.
-        reply: EqualReply,
-    },
+    Equal { from: NodeId, reply: EqualReply },
     /// The local disk read this record, which is not yet durable. [`Event::Fetched`] follows once it is.
     AwaitsSync(Option<Record>),
     /// A replica has stored the record durably.
@@ -55,18 +47,9 @@ pub enum Event {
     /// The given fallback node has stored its hint durably.
     Hinted(NodeId),
     /// A replica responded to a request that this node forwarded.
-    Forwarded {
-        from: NodeId,
-        /// The response for the client.
-        answer: Answer,
-    },
+    Forwarded { from: NodeId, answer: Answer },
     /// The replica that drives tombstone GC for the key's slot reported what the next round is waiting for.
-    GcWaitReceived {
-        /// The GC driver.
-        from: NodeId,
-        /// The reason why the round has not started.
-        wait: GcWait,
-    },
+    GcWaitReceived { from: NodeId, wait: GcWait },
     /// A replica, which may be this node, returned a page of keys.
     KeysListed { from: NodeId, page: KeyPage },
     /// A replica, which may be this node, replied to a bulk insert message.
@@ -84,11 +67,8 @@ pub enum Event {
         /// An unused request id for restarting the operation.
         fresh: RequestId,
     },
-    /// The operation has asked for a [restart](Progress::Restart).
-    Restarted {
-        /// An unused request id.
-        fresh: RequestId,
-    },
+    /// The operation has asked for a [restart](Progress::Restart), and gets an unused request id.
+    Restarted { fresh: RequestId },
     /// The earlier conditional writes to the key have finished.
     Turn {
         /// The register state that the last of them saw, if any.

@@ -103,7 +103,6 @@ impl Quorum {
         self.accepted.contains(&node) || self.hinted.contains(&node)
     }
 
-    /// The current status.
     #[must_use]
     pub fn status(&self) -> QuorumStatus {
         if self.sets.iter().all(|set| set.count(|node| self.has_agreed(node)) >= set.required) {

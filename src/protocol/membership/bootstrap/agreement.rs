@@ -60,7 +60,6 @@ pub struct BootstrapVote {
 /// promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapPromise {
-    /// The node that made the proposal.
     pub proposer: NodeId,
     /// The proposer's sequence number for the proposal.
     pub ballot: u64,

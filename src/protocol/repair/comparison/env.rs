@@ -31,18 +31,13 @@ pub struct Token(pub u64);
 pub enum Effect {
     /// Send a message to another replica.
     Send { to: NodeId, message: AntiEntropyMessage },
-    /// Send a request to the local disk.
-    Disk {
-        /// Returned with the reply.
-        token: Token,
-        request: DiskRequest,
-    },
+    /// Send a request to the local disk, and return the token with the reply.
+    Disk { token: Token, request: DiskRequest },
     /// Merge another replica's record into the local store.
     Merge {
         /// Returned with the result.
         token: Token,
         key: Bytes,
-        /// The record as received.
         record: Record,
         /// The GC epoch at which the other replica read the record.
         epoch: GcEpoch,

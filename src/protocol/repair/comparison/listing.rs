@@ -47,7 +47,6 @@ impl Listing {
         self.token == Some(token)
     }
 
-    /// Handles a page.
     pub(crate) fn on_page(
         &mut self,
         token: Token,
@@ -69,7 +68,6 @@ impl Listing {
         ListingProgress::All(Some(std::mem::take(&mut self.entries)))
     }
 
-    /// The listed slot.
     pub(crate) fn slot(&self) -> Slot {
         self.slot
     }

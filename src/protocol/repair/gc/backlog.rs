@@ -87,7 +87,7 @@ impl Backlog {
         self.queue.remove(&slot);
     }
 
-    /// Has the slot scanned again if it is still blocked, to correct the count of its tombstones.
+    /// Schedules another scan if the slot is still blocked, to correct the count of its tombstones.
     pub(super) fn refresh(&mut self, slot: Slot) {
         self.slots
             .entry(slot)

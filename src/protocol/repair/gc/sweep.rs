@@ -6,7 +6,6 @@ use std::time::Duration;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::time::Moment;
 
-/// Slots per step.
 const SLOTS_PER_STEP: u16 = 64;
 
 /// Steps per pass over all slots.

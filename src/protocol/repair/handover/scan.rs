@@ -73,7 +73,6 @@ enum Step {
 }
 
 impl Scan {
-    /// Creates a scan of all slots.
     pub(super) fn of_all_slots() -> Scan {
         let firsts = (0..SLOTS).step_by(usize::from(SLOTS_PER_REQUEST));
         let steps = firsts.filter_map(|first| Slot::new(first).ok()).map(Step::Sum).collect();

@@ -43,7 +43,6 @@ impl DotIssuer {
         }
     }
 
-    /// The current actor.
     #[must_use]
     pub fn actor(&self) -> Actor {
         self.actor
