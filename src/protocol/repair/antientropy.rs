@@ -138,7 +138,7 @@ impl AntiEntropy {
         self.rebuild.unfenced = slots;
     }
 
-    /// Sets the slots to [synchronise](rebuild) under the current ring version.
+    /// Sets the slots to synchronise under the current ring version.
     pub fn synchronise(&mut self, now: Moment, slots: SlotSet) {
         self.rebuild.synchronise(now, slots);
     }
