@@ -11,13 +11,11 @@ use starling_core::wire::ring::RingMessage;
 use starling_core::wire::ring_request::RingRequest;
 
 use super::{Node, RunState};
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::disk_tracker::SyncWaiter;
 use crate::output::{Notice, Output, Suspension};
 use crate::recovery::Event;
-use crate::repair::hints::comparison;
-use crate::replication::ranges::offers;
+use crate::repair::handover::offers;
 use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
-use starling_storage::op::DiskRequest;
 
 impl Node {
     /// The ring version in effect on this node; `None` until it belongs to a cluster.
@@ -64,12 +62,11 @@ impl Node {
         self.synchronisation.note_copying(now.monotonic, self.antientropy.unsynchronised(), received);
         let mut entries: Vec<_> = gained.into_iter().collect();
         if let Some(ring) = self.ring.current() {
+            self.handover.on_ring_change(own, &view, before);
             // Hints that this node holds for a gained slot become its own records (`hint_of_a_new_replica`).
-            entries.extend(self.handoff.on_ring_change(own, ring, &view, before));
+            entries.extend(self.handoff.on_ring_change(own, ring, &view));
         }
-        if !entries.is_empty() {
-            self.disk_tracker.ask(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries }, out);
-        }
+        self.disk_tracker.write_meta(entries, out);
         self.antientropy.synchronise(now.monotonic, to_synchronise);
         self.pause_or_resume_copying(now, out);
         // This node may be regaining a slot that it once owned, wrote to, and then dropped. If it kept the
@@ -128,7 +125,7 @@ impl Node {
         if self.ring().is_some_and(|ring| ring.is_retired(self.id())) {
             return Some(ProgressReport {
                 version,
-                is_done: self.handoff.store.has_none(),
+                is_done: self.hints().has_none(),
                 blocked_by: None,
                 unreached: Vec::new(),
             });
@@ -204,12 +201,12 @@ impl Node {
             }
             RingMessage::Offer { request, records } => {
                 if let Some((_, mut env)) = self.replication_if_running(now, out) {
-                    offers::on_offer(from, request, records, &mut env);
+                    offers::on_offer(from, request, records, &mut env.node);
                 }
             }
             RingMessage::Compared { request, answers, .. } => {
-                if let Some(mut env) = self.hinted_handoff(now, out) {
-                    comparison::on_answer(from, request, &answers, &mut env);
+                if let Some((handover, mut env)) = self.hinted_handoff(now, out) {
+                    handover.on_answer(from, request, &answers, &mut env);
                 }
             }
             message => {
@@ -218,7 +215,6 @@ impl Node {
         }
     }
 
-    /// Answers a client's ring request.
     pub(super) fn answer_ring_request(
         &mut self,
         now: Now,

@@ -21,10 +21,11 @@
 //!                                              RoundParticipant (every replica, including the driver)
 //! ```
 //!
-//! A round needs *all* replicas, and no node may be listed as holding hints for the slot. If a replica is
-//! down for a month, the tombstones in its slots stay for a month. Expired values do not: see `backlog`.
+//! A round needs *all* replicas, and none of them may see an [`obstacle`], such as a hint holder. If a replica
+//! is down for a month, the tombstones in its slots stay for a month. Expired values do not: see `backlog`.
 
 mod backlog;
+mod env;
 mod participant;
 mod reader;
 mod round;
@@ -36,21 +37,24 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-use starling_core::causality::{Applied, Change, Compact, Record, START_ERROR_MAX, VersionVector};
+use starling_core::causality::{Applied, Change, Compact, Record, START_ERROR_MAX};
 use starling_core::config::{CLOCK_SKEW_MAX, GcConfig};
-use starling_core::id::{Actor, GcEpoch, NodeId};
+use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
-use starling_core::time::{Moment, WallTime};
+use starling_core::time::Moment;
 use starling_core::wire::gc::{GcCause, GcMessage, GcState, GcWait, Obstacle};
 
 use self::backlog::Backlog;
+pub use self::env::{Effect, GcEnv};
 use self::participant::RoundParticipant;
+use self::reader::READ_BYTES;
 use self::round::{Round, Step};
 use self::sweep::Sweep;
+use super::hints::holders::HintHolders;
+use crate::disk_tracker::UnexpectedReply;
 use crate::peers::Peers;
-use crate::slots::gc::GcTable;
+use crate::slots::table::{SlotStatus, SlotTable};
 use starling_storage::op::{DiskReply, DiskRequest};
 
 /// The maximum [weight](Round::weight) of all concurrent rounds, which bounds how long they can occupy the node.
@@ -70,58 +74,31 @@ const PAUSE_WHEN_UNEQUAL: Duration = Duration::from_millis(50);
 /// The delay before checking an unreachable replica, or an overdrawn repair budget, again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// Soft limit on the record bytes per disk request.
-const READ_BYTES: u64 = 1 << 20;
+/// The maximum number of hint holders that this node names as the reason when it declines a round.
+const HOLDERS_NAMED_MAX: usize = 8;
 
-/// The node state that tombstone GC can use while handling one input.
-pub struct GcEnv<'a> {
-    /// The monotonic time.
-    pub now: Moment,
-    /// The time that operation ids are compared with.
-    pub node_time: WallTime,
-    /// Whether `node_time` is known, rather than just the local clock.
-    pub knows_time: bool,
-    pub own: NodeId,
-    /// The replicas of every slot.
-    pub view: &'a RingView,
-    /// The GC epochs of this node's slots.
-    pub epochs: &'a mut GcTable,
-    /// The other members.
-    pub peers: &'a dyn Peers,
-    /// The actor under which this node issues dots. Compaction must keep its context entries.
-    pub writing: Actor,
-    /// When the repair budget allows the next round.
-    pub available_at: Moment,
-    /// Returns the reason why this node cannot take part in a round for a slot right now, if any.
-    pub obstacle: &'a dyn Fn(Slot) -> Option<Obstacle>,
-    /// Effects are appended here.
-    pub out: &'a mut Vec<Effect>,
-}
-
-impl GcEnv<'_> {
-    /// See [`Peers::expired_by`].
-    fn expired_by(&self, slot: Slot) -> WallTime {
-        self.peers.expired_by(&self.view.slot(slot), (self.own, self.knows_time.then_some(self.node_time)))
+/// The safety conditions of a round: returns the reason why this node must not drive or agree to one for the
+/// slot, if there is any. The ring must be stable, node time known, and the local replica readable, and no
+/// other node may hold hints or leftover records of the slot.
+#[must_use]
+pub fn obstacle(
+    slot: Slot,
+    view: &RingView,
+    knows_time: bool,
+    slots: &SlotTable,
+    hint_holders: &HintHolders,
+) -> Option<Obstacle> {
+    planted!(GcDuringChanges if view.is_changing() => return None);
+    if view.is_changing() || !knows_time {
+        return Some(Obstacle::Busy);
     }
-}
-
-/// An action that the node executes on behalf of tombstone GC.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// Send a message.
-    Send { to: NodeId, message: GcMessage },
-    /// Send a request to the local disk.
-    Disk {
-        /// Returned with the reply.
-        token: u64,
-        request: DiskRequest,
-    },
-    /// Delete the key's values that the context covers, because they have expired.
-    Delete { key: Bytes, context: VersionVector },
-    /// Read the register from a majority, which completes an abandoned ballot and adds any late increments.
-    Settle { key: Bytes },
-    /// Ping a replica, to learn its node time.
-    AskTime(NodeId),
+    if slots.status(slot) != SlotStatus::Readable {
+        return Some(Obstacle::Untrusted);
+    }
+    planted!(HintsAreNoObstacle => return None);
+    let holders = hint_holders.holders(slot).filter(|node| !view.slot(slot).is_replica(*node));
+    let holders = Vec::from_iter(holders.take(HOLDERS_NAMED_MAX));
+    (!holders.is_empty()).then_some(Obstacle::Hints(holders))
 }
 
 /// Counters since startup.
@@ -599,9 +576,15 @@ impl Collector {
         out.push(Effect::Disk { token: self.last_number, request });
     }
 
-    /// Handles a reply from the local disk.
-    pub fn on_disk(&mut self, token: u64, reply: DiskReply, env: &mut GcEnv<'_>) {
-        let Some(purpose) = self.disk_requests.remove(&token) else { return };
+    /// Handles a reply from the local disk. For a metadata write, call [`on_durable`](Collector::on_durable) instead.
+    pub fn on_disk(
+        &mut self,
+        token: u64,
+        reply: DiskReply,
+        env: &mut GcEnv<'_>,
+    ) -> Result<(), UnexpectedReply> {
+        // `halt` abandons the requests in flight.
+        let Some(purpose) = self.disk_requests.remove(&token) else { return Ok(()) };
         match (purpose, reply) {
             (RequestPurpose::Sums, DiskReply::Sums { sums, .. }) => {
                 for (slot, sum) in sums {
@@ -623,7 +606,7 @@ impl Collector {
             (RequestPurpose::Read(slot), DiskReply::ReadMany { found, .. }) => {
                 self.with_round(slot, env, |round, env| round.on_read(found, env.node_time));
             }
-            (RequestPurpose::Backlog, reply) => self.backlog.on_reply(reply, self.config.rest, env),
+            (RequestPurpose::Backlog, reply) => self.backlog.on_reply(reply, self.config.rest, env)?,
             (RequestPurpose::Compare(slot), DiskReply::ReadMany { found, .. }) => {
                 if let Some(participant) = self.participants.get_mut(&slot) {
                     participant.compare(&found);
@@ -642,8 +625,11 @@ impl Collector {
                     self.note(slot, &record, env);
                 }
             }
-            _ => {}
+            // The record has changed since the round compared it, or is corrupt, so it was not compacted.
+            (RequestPurpose::Commit, DiskReply::Applied { .. }) => {}
+            _ => return Err(UnexpectedReply),
         }
+        Ok(())
     }
 
     /// Reports that a slot's GC epochs are durable.

@@ -32,20 +32,10 @@ pub trait DrivenGcRounds {
 /// Where a request came from, and where to send the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A client of this node.
-    Client {
-        /// The client's connection.
-        session: SessionId,
-        /// The client's request id.
-        id: u64,
-    },
-    /// A node that forwarded a client's request.
-    Peer {
-        /// The forwarding node.
-        node: NodeId,
-        /// The forwarding node's request id.
-        request: RequestId,
-    },
+    /// A client of this node, with its connection and its request id.
+    Client { session: SessionId, id: u64 },
+    /// A node that forwarded a client's request, with its own request id.
+    Peer { node: NodeId, request: RequestId },
     /// This node itself, which needs no response.
     Local,
 }
@@ -88,6 +78,13 @@ impl ReplicationEnv<'_> {
     #[must_use]
     pub fn is_clock_off(&self) -> bool {
         u128::from(self.node.peers.clock_offset().unsigned_abs()) > CLOCK_SKEW_MAX.as_millis()
+    }
+
+    /// Advances the hybrid clock towards the timestamps of another node's record.
+    pub fn observe(&mut self, record: &Record) {
+        if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
+            self.writes.dots.observe(newest, self.node.time().for_dots(self.node.now.wall));
+        }
     }
 
     /// When to check again on replicas that have just become unreachable. Until then they may come back, or

@@ -10,21 +10,19 @@
 use bytes::Bytes;
 use starling_core::causality::{Applied, Record, RecordHash, Refusal};
 use starling_core::id::{GcEpoch, Lsn, NodeId, RequestId};
-use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
-use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
-use starling_core::wire::insert::InsertMessage;
-use starling_core::wire::keys::KeysMessage;
-use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose, Repetition};
-use starling_core::wire::ring::RingMessage;
+use starling_core::wire::digest_read::FetchUnlessEqual;
+use starling_core::wire::peer::{PeerRefusal, Purpose, Repetition};
 
 use super::env::ReplicationEnv;
 use super::retries::pins;
-use crate::disk_tracker::{DiskPurpose, EqualReply, PendingReplicate, Reply, SyncWaiter};
+use crate::disk_tracker::{
+    DiskPurpose, EqualReply, PendingReplicate, PendingReply, ReplicaPurpose, Reply, UnexpectedReply,
+};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::slots::table::SlotStatus;
-use starling_storage::op::{DiskRequest, Stored};
+use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Merges a coordinator's record into the local store. Timestamps ahead of this node's clock are accepted,
 /// because merging never compares the clocks of different actors. Refusing them would block the keys that a fast
@@ -41,40 +39,30 @@ pub fn on_replicate(
     // A fast accept is also a read: a replica that has lost data cannot tell that its record would have added nothing.
     let may_read = if is_fast { check_read(digest, key, &env.node) } else { Ok(()) };
     if let Err(reason) = may_read.and_then(|()| admit_record(digest, key, &pending.record, env)) {
-        return env.node.send(pending.from, PeerMessage::Refused { request: pending.request, reason });
+        return env.node.refuse(pending.from, pending.request, reason);
     }
     let record = RecordAtEpoch { record: pending.record.clone(), epoch };
-    env.node.merge_for(pending.purpose, DiskPurpose::Replicate(pending), key, record);
-}
-
-/// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
-/// timestamps.
-pub(super) fn admit_record(
-    digest: SlotDigest,
-    key: &Bytes,
-    record: &Record,
-    env: &mut ReplicationEnv<'_>,
-) -> Result<(), PeerRefusal> {
-    check_request(digest, key, &env.node)?;
-    if env.node.slots.status_of(key) == SlotStatus::Closed {
-        return Err(PeerRefusal::Rebuilding);
-    }
-    if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-        env.writes.dots.observe(newest, env.node.time().for_dots(env.node.now.wall));
-    }
-    Ok(())
+    env.node.merge_for(
+        pending.purpose,
+        DiskPurpose::Replica(ReplicaPurpose::Replicate(pending)),
+        key,
+        record,
+    );
 }
 
 /// Handles the disk's result of merging a coordinator's record. The acknowledgement is sent once the record
 /// is durable.
-pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env: &mut ReplicationEnv<'_>) {
+pub(super) fn on_replicated(
+    pending: PendingReplicate,
+    lsn: Lsn,
+    applied: Applied,
+    env: &mut ReplicationEnv<'_>,
+) {
     let PendingReplicate { from, request, actor, key, purpose, record: sent } = pending;
     let slot = Slot::of_key(&key);
     let record = match applied.into_record() {
         Ok(record) => record,
-        Err(refusal) => {
-            return env.node.send(from, PeerMessage::Refused { request, reason: reason_for(refusal) });
-        }
+        Err(refusal) => return env.node.refuse(from, request, reason_for(refusal)),
     };
     // Request id 0 is used by read repair, which needs no acknowledgement.
     if request == RequestId::default() {
@@ -83,7 +71,7 @@ pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env:
     if purpose != Purpose::Copy
         && let Err(reason) = check_ack(&record, &sent, slot, &env.node)
     {
-        return env.node.send(from, PeerMessage::Refused { request, reason });
+        return env.node.refuse(from, request, reason);
     }
     let is_register = record.is_register();
     planted!(PlainWritesOfRegisters => let is_register = super::planted::is_own_register(&record, actor));
@@ -97,17 +85,146 @@ pub fn on_replicated(pending: PendingReplicate, lsn: Lsn, applied: Applied, env:
     let gone = sent.subtotal_of(actor).filter(|partial_sum| record.is_dead(*partial_sum));
     planted!(IncrementsToTheDead => let gone = None::<starling_core::causality::Dot>);
     let entry = gone.map_or_else(|| record.context().get(actor), |partial_sum| partial_sum.at);
-    reply_when_durable(
-        lsn,
-        SyncWaiter::Stored { to: from, request, entry, wants_time: record.has_expiry() },
-        env,
-    );
+    let stored = PendingReply::Stored { entry, wants_time: record.has_expiry() };
+    env.node.reply_when_durable(lsn, from, request, stored);
     // The counter was deleted or replaced on this replica, and the actor's partial sum with it. The coordinator must
     // learn of that, or it would go on adding to the dead sum.
     if gone.is_some() {
         let reply = env.node.slots.reply(slot, Some(record));
-        reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: false }, env);
+        env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time: false });
     }
+}
+
+/// Handles a coordinator's read.
+pub fn on_fetch(
+    from: NodeId,
+    request: RequestId,
+    digest: SlotDigest,
+    key: &Bytes,
+    attempt: Option<Repetition>,
+    env: &mut ReplicationEnv<'_>,
+) {
+    match check_read(digest, key, &env.node) {
+        Ok(()) => {
+            let purpose = ReplicaPurpose::Fetch { from, request, slot: Slot::of_key(key) };
+            pins::read(DiskPurpose::Replica(purpose), key, attempt, env);
+        }
+        Err(reason) => env.node.refuse(from, request, reason),
+    }
+}
+
+/// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
+/// that a crash cannot undo what a client has read. It does not wait for later versions: if it did, a read of a hot
+/// key might never finish.
+pub(super) fn on_read(
+    from: NodeId,
+    request: RequestId,
+    slot: Slot,
+    (lsn, read): (Lsn, ReadResult),
+    env: &mut ReplicationEnv<'_>,
+) {
+    let record = match read {
+        Ok(record) => record,
+        Err(reason) => return env.node.refuse(from, request, reason),
+    };
+    let reply = env.node.slots.reply(slot, record);
+    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time: true });
+}
+
+/// The local record if there is one, or the reason why it cannot be read.
+pub(super) type ReadResult = Result<Option<Record>, PeerRefusal>;
+
+/// Returns the result of a read, and the log position that it depends on.
+pub(super) fn result_of_read(reply: DiskReply) -> Result<(Lsn, ReadResult), UnexpectedReply> {
+    Ok(match reply {
+        DiskReply::Read { lsn, stored: Stored::Absent, .. } => (lsn, Ok(None)),
+        DiskReply::Read { lsn, stored: Stored::Present(record), .. } => (lsn, Ok(Some(record))),
+        // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
+        DiskReply::Read { lsn, stored: Stored::Lost, .. } => (lsn, Err(PeerRefusal::Lost)),
+        // A retry's read also pins its operation.
+        DiskReply::Applied { lsn, applied, .. } => (lsn, applied.into_record().map(Some).map_err(reason_for)),
+        _ => return Err(UnexpectedReply),
+    })
+}
+
+/// Handles a read that has the hash of the coordinator's record. The disk first compares only the hashes.
+pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut ReplicationEnv<'_>) {
+    if let Err(reason) = check_read(fetch.digest, &fetch.key, &env.node) {
+        return env.node.refuse(from, fetch.request, reason);
+    }
+    let compare =
+        DiskRequest::Compare { records: [(fetch.key.clone(), fetch.known)].into(), verifies_values: false };
+    env.node.ask_disk(DiskPurpose::Replica(ReplicaPurpose::FetchUnlessEqual(from, fetch)), compare);
+}
+
+/// Handles the disk's hash comparison for a digest read. If the hashes match, this node confirms the match
+/// once its record is durable. If they differ, the request is handled again as a full read.
+pub(super) fn on_fetch_compared(
+    from: NodeId,
+    FetchUnlessEqual { request, digest, key, known, wants_time }: FetchUnlessEqual,
+    is_equal: bool,
+    lsn: Lsn,
+    env: &mut ReplicationEnv<'_>,
+) {
+    planted!(AnyRecordIsEqual => let is_equal = true);
+    if !is_equal {
+        return on_fetch(from, request, digest, &key, None, env);
+    }
+    planted!(DigestConfirmedBeforeDurable => let lsn = Lsn(0));
+    confirm(from, request, Slot::of_key(&key), known, wants_time, lsn, env);
+}
+
+/// Replies that the local record has this hash, once it is durable.
+fn confirm(
+    to: NodeId,
+    request: RequestId,
+    slot: Slot,
+    hash: RecordHash,
+    wants_time: bool,
+    lsn: Lsn,
+    env: &mut ReplicationEnv<'_>,
+) {
+    let Reply { raised, committed, .. } = env.node.slots.reply(slot, None);
+    let reply = EqualReply { hash, raised, committed, time: None };
+    env.node.reply_when_durable(lsn, to, request, PendingReply::Equal { reply, wants_time });
+}
+
+/// Replies with the merged record of a register, in which a proposer can see this node's promise or vote. The
+/// reply does not count as an acknowledgement of a plain write.
+fn send_register(
+    from: NodeId,
+    request: RequestId,
+    slot: Slot,
+    lsn: Lsn,
+    record: Record,
+    env: &mut ReplicationEnv<'_>,
+) {
+    // The proposer compares node times when it gets the promises, so a vote need not carry one.
+    let wants_time = !record.is_settled();
+    let reply = env.node.slots.reply(slot, Some(record));
+    env.node.reply_when_durable(lsn, from, request, PendingReply::Fetched { reply, wants_time });
+}
+
+/// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
+/// timestamps.
+pub(super) fn admit_record(
+    digest: SlotDigest,
+    key: &Bytes,
+    record: &Record,
+    env: &mut ReplicationEnv<'_>,
+) -> Result<(), PeerRefusal> {
+    env.node.check_request(digest, key)?;
+    if env.node.slots.status_of(key) == SlotStatus::Closed {
+        return Err(PeerRefusal::Rebuilding);
+    }
+    env.observe(record);
+    Ok(())
+}
+
+/// A read also needs a [readable](crate::local_node::LocalSlots::is_readable) slot.
+fn check_read(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(), PeerRefusal> {
+    node.check_request(digest, key)?;
+    if node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) }
 }
 
 /// Checks that this replica, which has merged `sent` into `merged`, may count towards a quorum.
@@ -137,181 +254,6 @@ fn reason_for(refusal: Refusal) -> PeerRefusal {
         Refusal::OtherState => PeerRefusal::OtherState,
         _ => PeerRefusal::Lost,
     }
-}
-
-/// Replies with the merged record of a register, in which a proposer can see this node's promise or vote. The
-/// reply does not count as an acknowledgement of a plain write.
-fn send_register(
-    from: NodeId,
-    request: RequestId,
-    slot: Slot,
-    lsn: Lsn,
-    record: Record,
-    env: &mut ReplicationEnv<'_>,
-) {
-    // The proposer compares node times when it gets the promises, so a vote need not carry one.
-    let wants_time = !record.is_settled();
-    let reply = env.node.slots.reply(slot, Some(record));
-    reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time }, env);
-}
-
-/// Handles a coordinator's read.
-pub fn on_fetch(
-    from: NodeId,
-    request: RequestId,
-    digest: SlotDigest,
-    key: &Bytes,
-    attempt: Option<Repetition>,
-    env: &mut ReplicationEnv<'_>,
-) {
-    match check_read(digest, key, &env.node) {
-        Ok(()) => {
-            pins::read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key, attempt, env)
-        }
-        Err(reason) => env.node.send(from, PeerMessage::Refused { request, reason }),
-    }
-}
-
-/// Handles a read that has the hash of the coordinator's record. The disk first compares only the hashes.
-pub fn on_digest_read(from: NodeId, fetch: FetchUnlessEqual, env: &mut ReplicationEnv<'_>) {
-    if let Err(reason) = check_read(fetch.digest, &fetch.key, &env.node) {
-        return env.node.send(from, PeerMessage::Refused { request: fetch.request, reason });
-    }
-    let compare =
-        DiskRequest::Compare { records: [(fetch.key.clone(), fetch.known)].into(), verifies_values: false };
-    env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
-}
-
-/// A read also needs a [readable](crate::local_node::LocalSlots::is_readable) slot.
-fn check_read(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(), PeerRefusal> {
-    check_request(digest, key, node)?;
-    if node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) }
-}
-
-/// Handles the disk's hash comparison for a digest read. If the hashes match, this node confirms the match
-/// once its record is durable. If they differ, the request is handled again as a full read.
-pub fn on_fetch_compared(
-    from: NodeId,
-    FetchUnlessEqual { request, digest, key, known, wants_time }: FetchUnlessEqual,
-    is_equal: bool,
-    lsn: Lsn,
-    env: &mut ReplicationEnv<'_>,
-) {
-    planted!(AnyRecordIsEqual => let is_equal = true);
-    if !is_equal {
-        return on_fetch(from, request, digest, &key, None, env);
-    }
-    planted!(DigestConfirmedBeforeDurable => let lsn = Lsn(0));
-    confirm(from, request, Slot::of_key(&key), known, wants_time, lsn, env);
-}
-
-/// Replies that the local record has this hash, once it is durable.
-fn confirm(
-    to: NodeId,
-    request: RequestId,
-    slot: Slot,
-    hash: RecordHash,
-    wants_time: bool,
-    lsn: Lsn,
-    env: &mut ReplicationEnv<'_>,
-) {
-    let Reply { raised, committed, .. } = env.node.slots.reply(slot, None);
-    let reply = EqualReply { hash, raised, committed, time: None };
-    reply_when_durable(lsn, SyncWaiter::Equal { to, request, reply, wants_time }, env);
-}
-
-/// The local record, if there is one.
-pub type ReadResult = Result<Option<Record>, PeerRefusal>;
-
-pub fn result_of_read(stored: Stored) -> ReadResult {
-    match stored {
-        Stored::Absent => Ok(None),
-        Stored::Present(record) => Ok(Some(record)),
-        // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
-        Stored::Lost => Err(PeerRefusal::Lost),
-    }
-}
-
-pub fn result_of_announcement(applied: Applied) -> ReadResult {
-    applied.into_record().map(Some).map_err(reason_for)
-}
-
-/// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
-/// that a crash cannot undo what a client has read. It does not wait for later versions: if it did, a read of a hot
-/// key might never finish.
-pub fn on_read(
-    from: NodeId,
-    request: RequestId,
-    slot: Slot,
-    lsn: Lsn,
-    read: ReadResult,
-    env: &mut ReplicationEnv<'_>,
-) {
-    let record = match read {
-        Ok(record) => record,
-        Err(reason) => return env.node.send(from, PeerMessage::Refused { request, reason }),
-    };
-    let reply = env.node.slots.reply(slot, record);
-    reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: true }, env);
-}
-
-/// Sends a reply as soon as the log is synced up to `lsn`.
-pub(super) fn reply_when_durable(lsn: Lsn, reply: SyncWaiter, env: &mut ReplicationEnv<'_>) {
-    if let Some(reply) = env.node.disk.wait(lsn, reply) {
-        on_durable(reply, env);
-    }
-}
-
-/// Sends a reply that was waiting for the log to be synced.
-pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
-    let (progress, time) = (env.node.log_progress, env.node.time().if_known());
-    let (to, message) = match waiter {
-        SyncWaiter::Stored { to, request, entry, wants_time } => {
-            (to, PeerMessage::Stored { request, entry, progress, time: time.filter(|_| wants_time) })
-        }
-        SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed, .. }, wants_time } => {
-            let time = time.filter(|_| wants_time);
-            (to, PeerMessage::Fetched { request, raised, committed, progress, record, time })
-        }
-        SyncWaiter::Equal { to, request, reply: EqualReply { hash, raised, committed, .. }, wants_time } => {
-            let time = time.filter(|_| wants_time);
-            (to, PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time }))
-        }
-        SyncWaiter::Compared { to, request, answers } => {
-            (to, PeerMessage::Ring(RingMessage::Compared { request, answers, progress }))
-        }
-        SyncWaiter::Insert { to, request, reply } => {
-            (to, PeerMessage::Insert(InsertMessage::Reply { request, progress, reply }))
-        }
-        SyncWaiter::KeyPage { to, request, page } => {
-            (to, PeerMessage::Keys(KeysMessage::Page { request, page, progress }))
-        }
-        _ => return,
-    };
-    env.node.send(to, message);
-}
-
-/// Refuses a request if this node is not a replica of the slot, if the two nodes disagree about its
-/// configuration (their slot digests differ), or if the disk is overloaded. In the first two cases, the
-/// refusal includes the gossip entries of the slot's replicas as this node knows them.
-pub(super) fn check_request(
-    digest: SlotDigest,
-    key: &Bytes,
-    node: &LocalNode<'_>,
-) -> Result<(), PeerRefusal> {
-    let slot = node.slots.of_key(key);
-    let is_replica = slot.is_replica(node.id);
-    planted!(StrangersAnswer => let is_replica = true);
-    let is_same_ring = slot.digest == digest;
-    planted!(AnyDigestServed => let is_same_ring = true);
-    if is_same_ring && is_replica {
-        // The replica has to limit its own disk queue, because each queued request keeps a whole record in
-        // memory, and coordinators cannot see how long the queue is.
-        return if node.is_disk_behind() { Err(PeerRefusal::Overloaded) } else { Ok(()) };
-    }
-    let entries: Vec<Entry> =
-        slot.read_set().iter().filter_map(|replica| node.peers.entry(*replica)).collect();
-    Err(PeerRefusal::OtherRing(entries))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use starling_core::wire::client::{Level, Outcome, Request, Write};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::*;
-use crate::output::{Destination, Output};
+use crate::output::Output;
 use crate::repair::hints::store::is_replay;
 use crate::replication::harness::*;
 use starling_storage::op::{DiskRequest, MetaKey};
@@ -19,13 +19,11 @@ const REPLAY_EVERY: Duration = Duration::from_millis(100);
 
 /// The target replica and the record of the hint sent to `to`.
 fn hint_to(out: &[Output], to: NodeId) -> Option<(NodeId, Record)> {
-    out.iter().find_map(|output| match output {
-        Output::Send {
-            to: Destination::Node { id, .. },
-            message: PeerMessage::Hint { target, record, .. },
-        } if *id == to => Some((*target, record.clone())),
+    let hints = messages_in(out, |id, message| match message {
+        PeerMessage::Hint { target, record, .. } if id == to => Some((*target, record.clone())),
         _ => None,
-    })
+    });
+    hints.into_iter().next()
 }
 
 #[test]
@@ -158,15 +156,10 @@ fn hint(harness: &Harness, request: u64, record: &Record) -> PeerMessage {
 
 /// The records sent to replicas, with their request ids.
 fn replays(out: &[Output]) -> Vec<(NodeId, RequestId, Record)> {
-    out.iter()
-        .filter_map(|output| match output {
-            Output::Send {
-                to: Destination::Node { id, .. },
-                message: PeerMessage::Replicate { request, record, .. },
-            } => Some((*id, *request, record.clone())),
-            _ => None,
-        })
-        .collect()
+    messages_in(out, |to, message| match message {
+        PeerMessage::Replicate { request, record, .. } => Some((to, *request, record.clone())),
+        _ => None,
+    })
 }
 
 fn run_replay(harness: &mut Harness, after: Duration) -> Vec<(NodeId, RequestId, Record)> {
@@ -405,7 +398,7 @@ fn hints_of_a_slot_share_one_gc_epoch_that_is_written_first_and_sent_with_replay
     assert_eq!(harness.hints.epoch(slot, &harness.slots()), GcEpoch(5));
     harness.tick_hints(REPLAY_EVERY);
     harness.run_disk();
-    assert!(harness.hints.is_scan_complete());
+    assert!(harness.handover.is_scan_complete());
     assert_eq!(harness.receive(B, of_epoch(&harness, 7, 6)).len(), 1);
     assert_eq!(harness.receive(B, of_epoch(&harness, 8, 5)), []);
 }
@@ -428,13 +421,13 @@ fn corrupt_hint_is_neither_sent_nor_forgotten() {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
     }
-    assert!(harness.hints.is_empty() && !harness.hints.is_scan_complete());
+    assert!(harness.hints.is_empty() && !harness.handover.is_scan_complete());
     harness.corrupt_keys.clear();
     for _ in 0..4 {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
     }
-    assert!(harness.hints.len() == 1 && harness.hints.is_scan_complete());
+    assert!(harness.hints.len() == 1 && harness.handover.is_scan_complete());
 }
 
 #[test]

@@ -7,9 +7,9 @@ use starling_core::wire::keys::KeyRange;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::*;
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::output::{Destination, Output};
-use crate::replication::harness::{B, C, Harness, OWN, key};
+use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
+use crate::output::Output;
+use crate::replication::harness::{B, C, Harness, OWN, key, messages_in};
 use starling_storage::op::Ticket;
 
 fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
@@ -101,14 +101,10 @@ fn start_with(harness: &mut Harness, r: Level) -> Vec<Output> {
 
 /// The recipient and request id of each listing request among these outputs.
 fn asked(out: &[Output]) -> Vec<(NodeId, RequestId)> {
-    let recipient_of = |output: &Output| match output {
-        Output::Send {
-            to: Destination::Node { id, .. },
-            message: PeerMessage::Keys(KeysMessage::Ask { request, .. }),
-        } => Some((*id, *request)),
+    messages_in(out, |to, message| match message {
+        PeerMessage::Keys(KeysMessage::Ask { request, .. }) => Some((to, *request)),
         _ => None,
-    };
-    out.iter().filter_map(recipient_of).collect()
+    })
 }
 
 fn answers(out: Vec<Output>) -> Vec<Answer> {
@@ -222,7 +218,8 @@ fn unreadable_slot_is_a_gap_or_a_reason_to_refuse() {
         harness.disk_requests.clear();
         result
     };
-    let purpose = |gaps| Some(DiskPurpose::ListKeys { from: B, request, digest, gaps });
+    let purpose =
+        |gaps| Some(DiskPurpose::Replica(ReplicaPurpose::ListKeys { from: B, request, digest, gaps }));
     assert_eq!(read(&mut harness, digest, false), Ok(()));
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), purpose(SlotSet::new()));
     assert!(matches!(read(&mut harness, SlotDigest(7), true), Err(PeerRefusal::OtherRing(_))));
@@ -233,9 +230,9 @@ fn unreadable_slot_is_a_gap_or_a_reason_to_refuse() {
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(2)), purpose(gaps.clone()));
     harness.with_env(|_, env| {
         let stored = KeyPage { keys: vec![(key(), Values)], ..KeyPage::default() };
-        let on_read = |gaps| key_pages::on_read(B, request, digest, gaps, Some(stored.clone()), env);
+        let on_read = |gaps| key_pages::on_read(digest, gaps, Some(stored.clone()), env);
         assert_eq!(on_read(SlotSet::new()), Err(PeerRefusal::Rebuilding), "lost during the read");
         let page = KeyPage { gaps: gaps.clone(), ..KeyPage::default() };
-        assert_eq!(on_read(gaps.clone()), Ok(SyncWaiter::KeyPage { to: B, request, page }));
+        assert_eq!(on_read(gaps.clone()), Ok(page));
     });
 }

@@ -1,23 +1,22 @@
-//! Confirms that this node has the records that a former replica is about to delete.
+//! The new replica's side: confirms that this node has the records that a former replica is about to delete.
 
-use starling_core::id::{Lsn, NodeId, RequestId};
+use starling_core::id::{NodeId, RequestId};
 use starling_core::wire::ring::{OfferAnswer, OfferedRecord};
 
-use crate::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::replication::env::ReplicationEnv;
-use crate::replication::replica::{check_request, reply_when_durable};
+use crate::disk_tracker::{DiskPurpose, PendingReply, UnexpectedReply};
+use crate::local_node::LocalNode;
 use crate::slots::table::SlotStatus;
-use starling_storage::op::DiskRequest;
+use starling_storage::op::{DiskReply, DiskRequest};
 
 /// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
-pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, env: &mut ReplicationEnv<'_>) {
+pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, node: &mut LocalNode<'_>) {
     let is_authoritative = |record: &OfferedRecord| {
-        let is_closed = env.node.slots.status_of(&record.key) == SlotStatus::Closed;
-        !is_closed && check_request(record.digest, &record.key, &env.node).is_ok()
+        let is_closed = node.slots.status_of(&record.key) == SlotStatus::Closed;
+        !is_closed && node.check_request(record.digest, &record.key).is_ok()
     };
     let is_authoritative = records.iter().map(is_authoritative).collect();
     let records = records.into_iter().map(|record| (record.key, record.hash)).collect();
-    env.node.ask_disk(
+    node.ask_disk(
         DiskPurpose::Offer { from, request, is_authoritative },
         DiskRequest::Compare { records, verifies_values: true },
     );
@@ -28,15 +27,16 @@ pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, e
 pub fn on_compared(
     (from, request): (NodeId, RequestId),
     is_authoritative: &[bool],
-    is_equal: &[bool],
-    lsn: Lsn,
-    env: &mut ReplicationEnv<'_>,
-) {
+    reply: DiskReply,
+    node: &mut LocalNode<'_>,
+) -> Result<(), UnexpectedReply> {
+    let DiskReply::Compared { lsn, is_equal, .. } = reply else { return Err(UnexpectedReply) };
     let answer = |(is_authoritative, is_equal): (&bool, &bool)| match (is_authoritative, is_equal) {
         (false, _) => OfferAnswer::Unknown,
         (true, true) => OfferAnswer::Held,
         (true, false) => OfferAnswer::Lacking,
     };
-    let answers = is_authoritative.iter().zip(is_equal).map(answer).collect();
-    reply_when_durable(lsn, SyncWaiter::Compared { to: from, request, answers }, env);
+    let answers = is_authoritative.iter().zip(&is_equal).map(answer).collect();
+    node.reply_when_durable(lsn, from, request, PendingReply::Compared(answers));
+    Ok(())
 }
