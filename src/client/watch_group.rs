@@ -11,7 +11,7 @@ use self::reads::SharedReads;
 use self::timers::{Timers, Watches};
 use crate::lock::lock;
 
-/// What the watches of a group share. It is freed with the last of them.
+/// The state that the watches of a group share. It is freed with the last of them.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) timers: Mutex<Timers>,

@@ -53,7 +53,7 @@ pub struct Grant {
     pub kind: Kind,
 }
 
-/// What a grant is for.
+/// The kind of credential that a grant covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -67,7 +67,7 @@ pub enum Kind {
     Ca(ClusterCa),
 }
 
-/// What a client or token may do. The role and the prefixes are written as in a token file.
+/// The permissions of a client or token. The role and the prefixes are written as in a token file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rights {
     pub role: String,

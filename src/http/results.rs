@@ -11,7 +11,7 @@ use super::limits::BULK_BYTES_MAX;
 /// The size of the encoded results so far. They must fit in the request's room, and in [`BULK_BYTES_MAX`].
 pub(super) struct Results<'a> {
     room: &'a Room,
-    /// What the room holds besides the results.
+    /// The bytes that the room holds besides the results.
     base: usize,
     /// The number of results that the request expects, and how many have arrived.
     count: (usize, AtomicUsize),

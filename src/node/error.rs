@@ -13,7 +13,7 @@ pub struct Error {
     message: String,
 }
 
-/// What a program can do about an [`Error`].
+/// The category of an [`Error`], which tells a program how to react.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {

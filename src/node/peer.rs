@@ -47,7 +47,7 @@ pub(crate) struct Invited {
     pub(crate) invitations: Vec<String>,
 }
 
-/// What a peer has learned from its cluster.
+/// The settings that a peer has learned from its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Learned {
     /// Whether the cluster has an access list. The peer must then never start without it.
@@ -163,7 +163,7 @@ impl PeerStart {
         });
     }
 
-    /// What the files should say; `None` unless the node is a peer.
+    /// The contents that the files should have; `None` unless the node is a peer.
     fn current(&self, node: &NodeHandle) -> Option<(Peer, ClientFile)> {
         let has_access_list = self.credentials.list().is_some();
         let mut peer = (self.is_peer || has_access_list).then(|| self.peer.clone())?;

@@ -18,9 +18,9 @@ use starling_core::wire::insert::InsertReply;
 use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::Purpose;
 use starling_core::wire::ring::OfferAnswer;
+use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, MetaEntry, Ticket};
 
 use crate::output::Output;
-use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, MetaEntry, Ticket};
 
 /// Why a disk request was made. Determines which component receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ pub enum ReplicaPurpose {
     History { from: NodeId, request: RequestId },
 }
 
-/// What a hint holder is doing with a hint.
+/// The reason for a hint holder's disk request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HintPurpose {
     Store(PendingHint),

@@ -21,9 +21,9 @@ use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::client::Health;
 use starling_core::wire::gc::GcState;
 use starling_core::wire::gossip::{Cluster, InitialMembers, MemberUpdate};
+use starling_storage::op::MetaKey;
 
 use crate::membership::{BootstrapPromise, BootstrapVote};
-use starling_storage::op::MetaKey;
 
 fn pinned(name: &str) -> Vec<u8> {
     let mut lines = include_str!("../../tests/golden/metadata.hex").lines();

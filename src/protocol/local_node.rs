@@ -14,6 +14,7 @@ use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::keys::KeysMessage;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
 use starling_core::wire::ring::RingMessage;
+use starling_storage::op::DiskRequest;
 
 use crate::disk_tracker::{DiskPurpose, DiskTracker, EqualReply, PendingReply, ReplicationWaiter, Reply};
 use crate::membership::NodeTime;
@@ -21,7 +22,6 @@ use crate::output::{Destination, Output};
 use crate::peers::Peers;
 use crate::slots::gc::GcTable;
 use crate::slots::table::{SlotStatus, SlotTable};
-use starling_storage::op::DiskRequest;
 
 /// The limit on disk requests and sync waiters, as a multiple of `requests_max`. With three replicas, a
 /// node's disk serves its own clients and those of two other coordinators.

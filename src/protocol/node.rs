@@ -63,6 +63,7 @@ use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
 use starling_core::wire::peer::Hello;
+use starling_storage::op::MetaKey;
 
 use crate::disk_tracker::{DiskTracker, SyncWaiter};
 use crate::input::Input;
@@ -84,7 +85,6 @@ use crate::ring_change::{RingManager, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
 use pause_detector::PauseDetector;
-use starling_storage::op::MetaKey;
 pub use start::{Identity, Start, StartError};
 pub use status::ResourceUsage;
 

@@ -27,6 +27,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
+use starling_storage::op::CorruptionKind;
 
 use self::rebuild_progress::RebuildProgress;
 pub use self::rebuild_progress::{RING_VOTE_LOST, slots_to_rebuild};
@@ -34,7 +35,6 @@ use self::restart_check::{RestartCheck, Verdict};
 use crate::membership::Membership;
 use crate::output::Notice;
 use crate::slots::table::{SlotEvent, SlotTable};
-use starling_storage::op::CorruptionKind;
 
 /// The minimum interval between increases of the amnesia generation. Each increase changes the slot digest
 /// (configuration hash) of every slot that this node stores, so every node recomputes those digests and

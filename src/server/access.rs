@@ -48,7 +48,7 @@ impl Access {
         }
     }
 
-    /// What this node tells others about how it authenticates.
+    /// The authentication mode that this node reports to others.
     pub(crate) fn authentication(access: Option<&Access>) -> Authentication {
         access.map_or(Authentication::OwnCa, |access| {
             access

@@ -82,7 +82,7 @@ struct DriverState {
     disk_space: DiskSpace,
     slow_disks: SlowDisks,
     sessions: BTreeMap<SessionId, Session>,
-    /// The sessions that each stand for one [relayed](super::relay) question, with the links that they came on.
+    /// The sessions that each carry one [relayed](super::relay) question, with the links that they came on.
     relayed: BTreeMap<SessionId, LinkSender>,
     /// Since when each member has been down.
     down_since: BTreeMap<NodeId, Moment>,

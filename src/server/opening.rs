@@ -1,4 +1,4 @@
-//! What two nodes check after their hellos, before they use a new link: first their
+//! The checks that two nodes make after their hellos, before they use a new link: first their
 //! [run histories](starling_core::wire::run_history), and then their access lists. A peer that has slept therefore learns
 //! of removals before it gets any other message, and a forked copy of the cluster cannot change the list.
 

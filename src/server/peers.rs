@@ -119,7 +119,7 @@ struct PeerLink {
     serial: u64,
 }
 
-/// What is being dialled. Machines on different networks may share private addresses, so a node is not identified by one.
+/// The target of a dial. Machines on different networks may share private addresses, so a node is not identified by one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
     Node(NodeId),

@@ -25,7 +25,7 @@ const VECTOR_BYTES: usize = 32 << 10;
 /// The replicas that a direct read queries. The first returns the values; the others return only a hash.
 pub(crate) type ReplicaIds = SmallVec<[NodeId; 3]>;
 
-/// What the replies say about one key.
+/// The result of comparing the replies for one key.
 #[derive(Clone)]
 #[expect(clippy::large_enum_variant, reason = "the largest variant is the usual one")]
 pub(crate) enum Verdict {

@@ -26,7 +26,7 @@ pub(crate) enum WriterJob {
     Free { low_water: Lsn, history_floor: Lsn },
 }
 
-/// What the log writer has finished.
+/// A job that the log writer has finished.
 pub(crate) enum WriterReport {
     /// The log is synced up to this LSN.
     Synced(Lsn),

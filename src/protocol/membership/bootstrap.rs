@@ -9,6 +9,7 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Stage};
 use starling_core::time::Moment;
 use starling_core::wire::gossip::{Body, Cluster, Gossip, MemberUpdate};
+use starling_storage::op::MetaKey;
 
 pub(super) use self::agreement::Bootstrap;
 use self::agreement::BootstrapAction;
@@ -20,7 +21,6 @@ use super::env::Env;
 use super::format::write;
 use super::persistence::{MetadataWriter, WritePurpose};
 use crate::output::Destination;
-use starling_storage::op::MetaKey;
 
 /// The state of a node that has no cluster yet.
 #[derive(Debug)]

@@ -4,9 +4,9 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::Entry;
 use starling_core::wire::boot::BootRecord;
 use starling_core::wire::gossip::Gossip;
+use starling_storage::op::MetaEntry;
 
 use crate::output::{Destination, Notice};
-use starling_storage::op::MetaEntry;
 
 /// Identifies one [`Effect::Persist`] until it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

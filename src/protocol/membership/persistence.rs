@@ -10,6 +10,7 @@ use starling_core::ring::entry::Entry;
 use starling_core::time::Moment;
 use starling_core::wire::client::Health;
 use starling_core::wire::gossip::{Cluster, MemberUpdate};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 pub use self::ring_entries::RingEntries;
 use super::effect::{Effect, PersistToken};
@@ -17,7 +18,6 @@ use super::env::Env;
 use super::format::write;
 use super::runs::Runs;
 use super::table::MemberTable;
-use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The maximum number of members, and of boot records, in one background write of the member table.
 const TABLE_ENTRIES_PER_WRITE: usize = 256;

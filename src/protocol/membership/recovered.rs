@@ -9,11 +9,11 @@ use starling_core::ring::entry::{Entry, Stage};
 use starling_core::wire::boot::BootRecord;
 use starling_core::wire::client::Health;
 use starling_core::wire::gossip::{ADDRESSES_MAX, Cluster, MemberUpdate};
+use starling_storage::op::{MetaEntry, MetaKey};
 
 use super::bootstrap::BootstrapVote;
 use super::format::{RecoverError, read, write};
 use super::runs::OwnBootRecord;
-use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The durable state of a node's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -18,13 +18,13 @@ use starling_core::ring::entry::Entry;
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
 use starling_core::wire::gossip::Body;
 use starling_core::wire::run_history::RunHistory;
+use starling_storage::op::{MetaEntry, MetaKey};
 
 pub use self::own_record::OwnBootRecord;
 use super::effect::Effect;
 use super::env::Env;
 use super::format::write;
 use super::table::MemberTable;
-use starling_storage::op::{MetaEntry, MetaKey};
 
 /// How many members are sent a boot claim at a time. Each claim may need a TLS handshake.
 pub(crate) const CLAIMS_PER_BATCH: usize = 64;

@@ -17,11 +17,11 @@ use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
 use starling_core::wire::client::Health;
 use starling_core::wire::gossip::{Body, Cluster, Gossip, InitialMembers, MemberUpdate};
+use starling_storage::op::MetaKey;
 
 use super::testing::{address_of, entry, update};
 use super::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
 use crate::output::{Destination, Notice};
-use starling_storage::op::MetaKey;
 
 const OWN: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);

@@ -6,6 +6,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::version::RingVersion;
 use starling_core::time::Now;
 use starling_core::wire::history::HistoryReply;
+use starling_storage::op::DiskReply;
 
 use super::{Node, RunState};
 use crate::disk_tracker::{DiskPurpose, SyncWaiter, UnexpectedReply};
@@ -16,7 +17,6 @@ use crate::repair::handover::offers;
 use crate::repair::hints;
 use crate::replication::disk::DiskHandler;
 use crate::{recovery, ring_change};
-use starling_storage::op::DiskReply;
 
 impl Node {
     pub(super) fn on_disk(&mut self, now: Now, reply: DiskReply, out: &mut Vec<Output>) {

@@ -10,6 +10,7 @@ use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{Level, Mutation, Read, Request, Write};
 use starling_core::wire::gc::{GcMessage, GcState, GcWait, Obstacle};
 use starling_core::wire::peer::PeerMessage;
+use starling_storage::op::{DiskReply, Stored};
 
 use super::{Node, RunState};
 use crate::disk_tracker::{DiskPurpose, UnexpectedReply};
@@ -18,7 +19,6 @@ use crate::repair::budget::LISTED_PER_KEY;
 use crate::repair::gc::{self, Collector, Effect, GcEnv};
 use crate::replication::env::{DrivenGcRounds, Origin};
 use crate::replication::operation::Event;
-use starling_storage::op::{DiskReply, Stored};
 
 /// The timeout of the requests that tombstone GC makes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

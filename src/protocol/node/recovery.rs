@@ -2,12 +2,12 @@
 
 use starling_core::ring::slot::Slot;
 use starling_core::time::Now;
+use starling_storage::op::{DiskRequest, MetaKey};
 
 use super::Node;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::output::{Output, Suspension};
 use crate::recovery::{Effect, Event, Recovery, RecoveryEnv, slots_to_rebuild};
-use starling_storage::op::{DiskRequest, MetaKey};
 
 impl Node {
     /// The recovery state machine and the node state that it reads.

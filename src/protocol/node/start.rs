@@ -12,6 +12,7 @@ use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
+use starling_storage::op::MetaKey;
 use thiserror::Error;
 
 use super::{Counts, Node, PauseDetector, RunState};
@@ -30,7 +31,6 @@ use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{RingManager, SavedRing, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
-use starling_storage::op::MetaKey;
 
 /// A node that recovers from a lost disk picks an incarnation at least this far above the last one that the
 /// other members have seen from it. No node is expected to restart this often without any member noticing.

@@ -19,11 +19,11 @@ use starling_core::wire::client::{
 use starling_core::wire::gc::GcState;
 use starling_core::wire::gossip::{Body, Gossip, MemberUpdate};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
+use starling_storage::op::{CorruptionKind, DiskReply, DiskRequest, Stored, Ticket};
 
 use super::*;
 use crate::output::Destination;
 use crate::slots::table::SlotStatus;
-use starling_storage::op::{CorruptionKind, DiskReply, DiskRequest, Stored, Ticket};
 
 const WALL: WallTime = WallTime(1_000_000_000);
 const PEER: NodeId = NodeId(42);

@@ -40,6 +40,7 @@ use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, Item, QuestionId, Salt, SessionRefusal};
+use starling_storage::op::{DiskReply, Page, Stored};
 
 use self::initiator::{Initiator, SessionResult};
 use self::responder::{RangeComparison, Responder};
@@ -53,7 +54,6 @@ use super::rebuild::source::SlotComparison;
 use crate::disk_tracker::UnexpectedReply;
 use crate::peers::Peers;
 use crate::repair::budget::RepairBudget;
-use starling_storage::op::{DiskReply, Page, Stored};
 
 /// How often to check which peers are reachable.
 const REACHABILITY_INTERVAL: Duration = Duration::from_secs(1);

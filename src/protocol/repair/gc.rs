@@ -44,6 +44,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::gc::{GcCause, GcMessage, GcState, GcWait, Obstacle};
+use starling_storage::op::{DiskReply, DiskRequest};
 
 use self::backlog::Backlog;
 pub use self::env::{Effect, GcEnv};
@@ -55,7 +56,6 @@ use super::hints::holders::HintHolders;
 use crate::disk_tracker::UnexpectedReply;
 use crate::peers::Peers;
 use crate::slots::table::{SlotStatus, SlotTable};
-use starling_storage::op::{DiskReply, DiskRequest};
 
 /// The maximum [weight](Round::weight) of all concurrent rounds, which bounds how long they can occupy the node.
 /// Running several lets them share a log sync. A round costs each replica two small messages and two syncs.

@@ -33,12 +33,12 @@ use starling_core::id::NodeId;
 use starling_core::ring::version::VersionedRing;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
+use starling_storage::op::{DiskReply, MetaEntry, MetaKey};
 
 use self::env::HintsEnv;
 use self::holders::HintHolders;
 use self::store::HintStore;
 use crate::disk_tracker::{HintPurpose, UnexpectedReply};
-use starling_storage::op::{DiskReply, MetaEntry, MetaKey};
 
 /// Both sides of hinted handoff on one node.
 #[derive(Debug, Default)]

@@ -62,6 +62,7 @@ use starling_core::ring::version::enough_replicas;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{Item, QuestionId, Salt};
+use starling_storage::op::Page;
 
 use self::index::SourceIndex;
 use self::pulls::PageSize;
@@ -69,7 +70,6 @@ use self::source::{Context, RebuildSource, SlotComparison, Step};
 use super::comparison::env::{AntiEntropyEnv, Effect, Token};
 use super::comparison::tree::SlotSums;
 use crate::slots::table::SlotStatus;
-use starling_storage::op::Page;
 
 /// Pulls stop briefly while the next slots are compared. A longer gap means that the rebuild is stuck.
 const PULL_GAP_MAX: Duration = Duration::from_secs(1);

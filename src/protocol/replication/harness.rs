@@ -27,6 +27,7 @@ use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
 use starling_core::wire::gc::{GcCause, GcMessage, GcWait};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
+use starling_storage::op::{DiskRequest, MetaKey, Ticket};
 
 pub(super) use self::messages::*;
 use super::coordinator::Coordinator;
@@ -48,7 +49,6 @@ use crate::repair::hints::replay;
 use crate::repair::hints::store::{self, HintStore};
 use crate::slots::gc::GcTable;
 use crate::slots::table::{SlotEvent, SlotTable};
-use starling_storage::op::{DiskRequest, MetaKey, Ticket};
 
 /// The node under test.
 pub(super) const OWN: NodeId = NodeId(1);

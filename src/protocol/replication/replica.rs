@@ -14,6 +14,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::digest_read::FetchUnlessEqual;
 use starling_core::wire::peer::{PeerRefusal, Purpose, Repetition};
+use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 use super::env::ReplicationEnv;
 use super::retries::pins;
@@ -22,7 +23,6 @@ use crate::disk_tracker::{
 };
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::slots::table::SlotStatus;
-use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Merges a coordinator's record into the local store. Timestamps ahead of this node's clock are accepted,
 /// because merging never compares the clocks of different actors. Refusing them would block the keys that a fast

@@ -12,6 +12,7 @@ use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, Lsn, NodeId, SessionId};
 use starling_core::time::Now;
 use starling_core::wire::direct_read::Skipped;
+use starling_storage::op::HashedRecord;
 
 use self::dot_issuer::DotIssuer;
 use self::increments::RecentIncrements;
@@ -19,7 +20,6 @@ use self::insert_acks::PendingAcks;
 use self::keyed_reads::KeyedReads;
 use self::latency::PeerLatencies;
 use crate::disk_tracker::PendingDirectRead;
-use starling_storage::op::HashedRecord;
 
 /// The state that all writes on a node share.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ pub struct Vector {
     pub request: (SessionId, u64),
     pub wants_values: bool,
     pub atomic: bool,
-    /// What the disk has returned for each key. A key counts as declined until then.
+    /// The disk's result for each key. A key counts as declined until then.
     pub found: Vec<Result<(PendingDirectRead, HashedRecord), Skipped>>,
     /// The number of keys that are waiting for the disk.
     pub waiting: usize,

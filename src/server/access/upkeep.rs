@@ -1,4 +1,4 @@
-//! What a peer does about its access list without being asked.
+//! A peer's background maintenance of its access list.
 
 use std::sync::PoisonError;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the process knows about the members, beyond the protocol.
+//! Information about the members that the process keeps outside the protocol.
 
 use std::net::SocketAddr;
 

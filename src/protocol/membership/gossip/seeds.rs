@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use starling_storage::op::MetaKey;
 
 use crate::membership::effect::Effect;
 use crate::membership::env::Env;
 use crate::membership::persistence::{MetadataWriter, WritePurpose};
 use crate::membership::table::SMALL_CLUSTER_MAX;
-use starling_storage::op::MetaKey;
 
 /// The chance, per mille, that a round also sends the member table's hash to a seed.
 const SEED_DIGEST_PER_MILLE: u32 = 100;

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use starling_core::id::{Incarnation, Lsn};
 use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::run_history::EARLIER_RUNS_MAX;
+use starling_storage::op::{MetaEntry, MetaKey};
 
 use crate::membership::format::write;
-use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The boot claim of one run of this node. It is made durable together with the incarnation, before the node
 /// sends anything. The second field is its

@@ -27,6 +27,7 @@ use starling_core::time::Moment;
 use starling_core::wire::antientropy::{
     AntiEntropyMessage, Parts, QuestionId, Salt, SessionRefusal, ShortHash,
 };
+use starling_storage::op::{DiskRequest, Page, Stored};
 
 use super::batch_size::BatchSize;
 use crate::repair::comparison::env::{AntiEntropyEnv, Token};
@@ -35,7 +36,6 @@ use crate::repair::comparison::request::{PendingRequest, Retries};
 use crate::repair::comparison::tree::{
     SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits,
 };
-use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// How long to wait for writes in flight: twice a coordinator's retransmission timeout.
 pub(super) const SETTLE_DELAY: Duration = Duration::from_millis(500);

@@ -16,6 +16,7 @@ use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::{Slot, key_hash};
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Parts, QuestionId, Salt, ShortHash};
+use starling_storage::op::{DiskRequest, Page, Stored};
 
 use super::batch_size::FACTOR_MAX;
 use super::initiator::RANGES_PER_MESSAGE;
@@ -24,7 +25,6 @@ use crate::repair::comparison::listing::{Listing, ListingProgress, items};
 use crate::repair::comparison::tree::{
     SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits,
 };
-use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// If the initiator sends no request for this long, another peer may start a session.
 const INITIATOR_TIMEOUT: Duration = Duration::from_secs(2);

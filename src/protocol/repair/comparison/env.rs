@@ -7,9 +7,9 @@ use starling_core::ring::shared_slots::PairDigest;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, Item, SESSION_MESSAGE_BYTES_MAX};
+use starling_storage::op::DiskRequest;
 
 use crate::repair::budget::RepairBudget;
-use starling_storage::op::DiskRequest;
 
 /// Keys per page of a listing.
 const PAGE_KEYS: usize = 256;

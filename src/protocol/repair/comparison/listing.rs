@@ -5,9 +5,9 @@ use starling_core::causality::{Record, RecordHash};
 use starling_core::id::GcEpoch;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::antientropy::Item;
+use starling_storage::op::{Page, Stored};
 
 use super::env::{AntiEntropyEnv, Token};
-use starling_storage::op::{Page, Stored};
 
 /// A listing in progress.
 #[derive(Debug)]

@@ -14,12 +14,12 @@ use bytes::Bytes;
 use starling_core::causality::{Record, START_ERROR_MAX};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
+use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 use super::env::{Effect, GcEnv};
 use super::reader::SlotReader;
 use super::round::{scan_interval, time_until_aged, time_until_old_enough};
 use crate::disk_tracker::UnexpectedReply;
-use starling_storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Keys per page, which limits how many deletes start at once.
 const PAGE_KEYS: usize = 64;

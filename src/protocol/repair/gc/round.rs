@@ -10,10 +10,10 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::gc::{CertifiedKey, GcCause, GcMessage, Obstacle};
+use starling_storage::op::{DiskRequest, DuePage, Stored};
 
 use super::env::{Effect, GcEnv};
 use super::reader::{READ_BYTES, SlotReader};
-use starling_storage::op::{DiskRequest, DuePage, Stored};
 
 /// Keys per round, and per page of the slot.
 pub(super) const KEYS_MAX: usize = 256;

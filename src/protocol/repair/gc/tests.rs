@@ -14,16 +14,16 @@ use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, ClusterId, Lsn};
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::{Timestamp, WallTime};
+use starling_storage::engine::Engine;
+use starling_storage::log::{LogId, Scanner};
+use starling_storage::op::{DiskRequest, Stored, Ticket};
+use starling_storage::store::MemoryStore;
 
 use super::*;
 use crate::membership::ReportedTime;
 use crate::membership::testing::active_entry;
 use crate::peers::testing::TestPeers;
 use crate::slots::gc::GcTable;
-use starling_storage::engine::Engine;
-use starling_storage::log::{LogId, Scanner};
-use starling_storage::op::{DiskRequest, Stored, Ticket};
-use starling_storage::store::MemoryStore;
 
 /// The time when a test begins, in milliseconds. All operations started some time before.
 const BEGIN: u64 = 10_000_000;

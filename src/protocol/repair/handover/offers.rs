@@ -2,11 +2,11 @@
 
 use starling_core::id::{NodeId, RequestId};
 use starling_core::wire::ring::{OfferAnswer, OfferedRecord};
+use starling_storage::op::{DiskReply, DiskRequest};
 
 use crate::disk_tracker::{DiskPurpose, PendingReply, UnexpectedReply};
 use crate::local_node::LocalNode;
 use crate::slots::table::SlotStatus;
-use starling_storage::op::{DiskReply, DiskRequest};
 
 /// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
 pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, node: &mut LocalNode<'_>) {

@@ -9,12 +9,12 @@ use starling_core::causality::RecordHash;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::version::RingVersion;
 use starling_core::time::Moment;
+use starling_storage::op::{DiskReply, DiskRequest, Page, Stored};
+use starling_storage::sums::SlotSum;
 
 use crate::disk_tracker::{DiskPurpose, UnexpectedReply};
 use crate::repair::hints::env::HintsEnv;
 use crate::repair::hints::store::HintKey;
-use starling_storage::op::{DiskReply, DiskRequest, Page, Stored};
-use starling_storage::sums::SlotSum;
 
 /// The number of slots whose checksums are read per disk request.
 const SLOTS_PER_REQUEST: u16 = 1_024;

@@ -11,11 +11,11 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::peer::PeerMessage;
+use starling_storage::op::{MetaEntry, MetaKey};
 
 use super::suspects::Suspects;
 use crate::disk_tracker::ReplicationWaiter;
 use crate::local_node::LocalNode;
-use starling_storage::op::{MetaEntry, MetaKey};
 
 /// How often holders are polled with `AskHints` to see whether they still hold hints.
 const ASK_EVERY: Duration = Duration::from_secs(10);

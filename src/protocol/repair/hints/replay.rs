@@ -8,11 +8,11 @@ use starling_core::causality::{Record, RecordHash};
 use starling_core::id::{Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::peer::{PeerMessage, Purpose};
+use starling_storage::op::{DiskRequest, Stored};
 
 use super::env::HintsEnv;
 use super::store::{Delivery, HintKey};
 use crate::disk_tracker::{DiskPurpose, HintPurpose, SyncWaiter};
-use starling_storage::op::{DiskRequest, Stored};
 
 /// The initial delay before resending a hint to replicas that have not acknowledged it. It doubles with each
 /// attempt.

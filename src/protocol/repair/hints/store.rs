@@ -10,9 +10,9 @@ use starling_core::id::{GcEpoch, Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::time::Moment;
+use starling_storage::op::{MetaEntry, MetaKey};
 
 use crate::local_node::{LocalNode, LocalSlots};
-use starling_storage::op::{MetaEntry, MetaKey};
 
 /// The approximate memory overhead of one hint, in addition to its key and record.
 pub(super) const MEMORY_OVERHEAD_BYTES: u64 = 400;

@@ -16,6 +16,7 @@ use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Item, QuestionId, Salt};
+use starling_storage::op::{DiskRequest, Page, Stored};
 
 use super::pulls::{PULLS_MAX, PageSize};
 use crate::repair::budget::BURST;
@@ -23,7 +24,6 @@ use crate::repair::comparison::env::{AntiEntropyEnv, RECORDS_PER_MESSAGE, Token}
 use crate::repair::comparison::listing::items;
 use crate::repair::comparison::tree::{SlotSums, full_record_hash};
 use crate::slots::table::SlotStatus;
-use starling_storage::op::{DiskRequest, Page, Stored};
 
 /// The longest pause between two pages for one peer, which is less than the time after which it resends a request.
 const PAUSE_MAX: Duration = Duration::from_millis(250);

@@ -11,13 +11,13 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, QuestionId, Salt};
+use starling_storage::op::{DiskRequest, Page};
 
 use super::pulls::Pulls;
 use crate::repair::comparison::env::{AntiEntropyEnv, Token};
 use crate::repair::comparison::listing::{Listing, ListingProgress};
 use crate::repair::comparison::request::{PendingRequest, Retries};
 use crate::repair::comparison::tree::{SlotSums, full_record_hash};
-use starling_storage::op::{DiskRequest, Page};
 
 /// Slots per comparison message: about ten kilobytes.
 const SLOTS_PER_MESSAGE: usize = 1_024;

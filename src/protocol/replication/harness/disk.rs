@@ -5,6 +5,8 @@ use starling_core::causality::{Applied, Record, RecordHash, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::keys::KeyPage;
+use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
+use starling_storage::sums::SlotSum;
 
 use super::Harness;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
@@ -12,8 +14,6 @@ use crate::output::Output;
 use crate::repair::handover::offers;
 use crate::repair::hints;
 use crate::replication::disk::DiskHandler;
-use starling_storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
-use starling_storage::sums::SlotSum;
 
 impl Harness {
     /// Executes all queued disk requests without syncing the log.

@@ -7,10 +7,10 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 use starling_core::wire::peer::PeerRefusal;
+use starling_storage::op::DiskRequest;
 
 use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
 use crate::replication::env::ReplicationEnv;
-use starling_storage::op::DiskRequest;
 
 /// Reads a page of the local index for a coordinator, which may be this node.
 ///

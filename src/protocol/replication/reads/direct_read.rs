@@ -28,6 +28,7 @@ use starling_core::wire::client::{Answer, Code, Level, Problem, ReadAnswer};
 use starling_core::wire::direct_read::{DirectKey, DirectRead, DirectReply, Held, KEYS_MAX, Shown, Skipped};
 use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::peer::PeerMessage;
+use starling_storage::op::{DiskRequest, HashedRecord};
 
 use crate::disk_tracker::{DiskPurpose, PendingDirectRead, ReplicaPurpose, ReplicationWaiter};
 use crate::local_node::LocalNode;
@@ -38,7 +39,6 @@ use crate::replication::request::check_key;
 use crate::replication::state::Vector;
 use crate::replication::time::Dispute;
 use crate::slots::table::SlotStatus;
-use starling_storage::op::{DiskRequest, HashedRecord};
 
 /// The limit on the records in the reply to a vector of several keys.
 const REPLY_BYTES_MAX: usize = 128 << 10;

@@ -9,11 +9,11 @@ use starling_core::id::RequestId;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::wire::client::{Request, Write};
+use starling_storage::op::MetaKey;
 
 use super::*;
 use crate::repair::hints::holders::HintHolders;
 use crate::replication::harness::*;
-use starling_storage::op::MetaKey;
 
 /// A put that starts at the harness's current time.
 fn put_now(harness: &Harness, nonce: u64) -> Request {

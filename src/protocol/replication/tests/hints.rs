@@ -8,12 +8,12 @@ use starling_core::time::Timestamp;
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::client::{Level, Outcome, Request, Write};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_storage::op::{DiskRequest, MetaKey};
 
 use super::*;
 use crate::output::Output;
 use crate::repair::hints::store::is_replay;
 use crate::replication::harness::*;
-use starling_storage::op::{DiskRequest, MetaKey};
 
 const REPLAY_EVERY: Duration = Duration::from_millis(100);
 

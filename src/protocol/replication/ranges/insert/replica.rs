@@ -7,12 +7,12 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::Timestamp;
 use starling_core::wire::insert::{InsertReply, InsertedRecord};
+use starling_storage::op::DiskRequest;
 
 use crate::disk_tracker::{DiskPurpose, PendingReply, ReplicaPurpose};
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::replica::{admit_record, check_ack};
-use starling_storage::op::DiskRequest;
 
 /// Handles a probe, which asks which of the keys are absent here. The coordinator may be this node.
 pub fn on_probe(

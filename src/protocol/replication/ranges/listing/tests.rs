@@ -5,12 +5,12 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::wire::client::Request;
 use starling_core::wire::keys::KeyRange;
 use starling_core::wire::peer::PeerRefusal;
+use starling_storage::op::Ticket;
 
 use super::*;
 use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
 use crate::output::Output;
 use crate::replication::harness::{B, C, Harness, OWN, key, messages_in};
-use starling_storage::op::Ticket;
 
 fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
     let keys = keys.iter().map(|(key, state)| (Bytes::from_static(key.as_bytes()), *state)).collect();

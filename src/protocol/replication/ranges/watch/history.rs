@@ -2,10 +2,10 @@
 
 use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
 use starling_core::wire::history::HistoryQuery;
+use starling_storage::op::DiskRequest;
 
 use crate::disk_tracker::{DiskPurpose, ReplicaPurpose};
 use crate::replication::env::ReplicationEnv;
-use starling_storage::op::DiskRequest;
 
 /// Submits a history query from a coordinator, which may be this node, to the disk. The query is dropped if
 /// the disk is overloaded.
