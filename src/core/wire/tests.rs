@@ -344,6 +344,21 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
                 purpose: Purpose::WriteBack,
             },
         ),
+        (
+            "fast-accept",
+            PeerMessage::Replicate {
+                request,
+                digest,
+                epoch,
+                actor: DOT.actor,
+                key: key(),
+                record: record(),
+                purpose: Purpose::FastAccept {
+                    base: Some(crate::consensus::Ballot { round: 7, actor: DOT.actor }),
+                    progress,
+                },
+            },
+        ),
         ("stored", PeerMessage::Stored { request, entry: DOT.at, progress, time: None }),
         (
             "fetch",

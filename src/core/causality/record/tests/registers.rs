@@ -31,6 +31,27 @@ fn is_done(decision: Decision) -> bool {
 }
 
 #[test]
+fn fast_accept_is_stored_only_if_both_phases_would_propose_the_same_state() {
+    let plain = after(&absent(), put(&[], dot_a(5), "plain"));
+    let (older, _) = decide(&Record::default(), 7, &write(Condition::Absent, "older", 1));
+    let (newer, _) = decide(&older, 8, &write(Condition::Value("older".into()), "newer", 2));
+    let promise = |round| Record::promise(ballot(round), GcEpoch::default());
+    let preempted = older.merged(&promise(10));
+    let records = [Record::default(), plain, older, newer, preempted];
+    let next = |record: &Record| decide(record, 9, &write(Condition::Absent, "next", 3)).0;
+    let votes = records[..4].iter().map(|own| {
+        let kind = MergeKind::FastAccept { base: own.accepted() };
+        let change = Change::Merge { record: next(own), own: Actor(99), age: RecordAge::default(), kind };
+        records.each_ref().map(|other| {
+            let stored = Record::apply(&change, Some(other)).into_record();
+            assert!(stored.as_ref().is_err() || stored == Ok(next(&own.merged(other))));
+            u8::from(stored.is_ok())
+        })
+    });
+    assert_eq!(Vec::from_iter(votes), [[1, 0, 0, 0, 0], [1, 0, 0, 0, 0], [1, 1, 1, 0, 0], [1, 1, 1, 1, 0]]);
+}
+
+#[test]
 fn plain_value_is_the_first_state_and_later_plain_values_are_dropped() {
     let plain = after(&absent(), put(&[], dot_a(5), "old"));
     let (register, decision) = decide(&plain, 7, &write(Condition::Value("old".into()), "new", 1));
