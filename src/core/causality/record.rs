@@ -137,7 +137,7 @@ pub enum MergeKind {
     /// A read waits for the change, so a disk that accepts only deletes accepts it too.
     WriteBack,
     /// The record is a register's next state, which its proposer has computed from the state at ballot `base` alone. It
-    /// is refused unless the stored record [adds nothing](Record::adds_nothing_to) to that.
+    /// is refused unless the stored record [adds nothing](Record::adds_nothing_to) to that, or has the new state already.
     FastAccept {
         base: Option<Ballot>,
     },
@@ -273,7 +273,9 @@ impl Record {
                 }
                 let current = current();
                 planted!(FastAcceptUnchecked => let kind = &MergeKind::Plain);
-                if matches!(kind, MergeKind::FastAccept { base } if !current.adds_nothing_to(*base, record)) {
+                let is_repeated = current.accepted() == record.accepted();
+                if matches!(kind, MergeKind::FastAccept { base } if !is_repeated && !current.adds_nothing_to(*base, record))
+                {
                     return Applied::Refused(Refusal::OtherState);
                 }
                 let amnesia = current.has_lost_writes_of(*own, record);

@@ -42,6 +42,7 @@ fn fast_accept_is_stored_only_if_both_phases_would_propose_the_same_state() {
     let votes = records[..4].iter().map(|own| {
         let kind = MergeKind::FastAccept { base: own.accepted() };
         let change = Change::Merge { record: next(own), own: Actor(99), age: RecordAge::default(), kind };
+        assert_eq!(Record::apply(&change, Some(&next(own))), Applied::Unchanged { record: next(own) });
         records.each_ref().map(|other| {
             let stored = Record::apply(&change, Some(other)).into_record();
             assert!(stored.as_ref().is_err() || stored == Ok(next(&own.merged(other))));
