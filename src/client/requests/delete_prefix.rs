@@ -249,8 +249,10 @@ impl DeletePrefix {
         done: &mut PrefixDeletion,
     ) -> Result<usize, DeletePrefixError> {
         let cluster = &self.client.cluster;
+        let mut leases = Vec::new();
         let read =
-            future::or(async { Some(self.read_keys(keys, done).await) }, self.until(self.ends_at)).await;
+            future::or(async { Some(self.read_keys(keys, &mut leases).await) }, self.until(self.ends_at))
+                .await;
         let read = read.unwrap_or_else(|| Err(Problem::new(Code::Timeout, "timed out reading the keys")));
         let (plain, mut rest) =
             read.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
@@ -272,14 +274,15 @@ impl DeletePrefix {
         // An operation can be retried only for a limited time.
         rest.sort_by_key(|key| (key.repeats.is_none(), key.context.key().clone()));
         let left = self.delete_singly(&rest, w, done).await?;
+        done.leases_kept += leases.iter().filter(|key| left.is_none_or(|left| *key < left)).count() as u64;
         Ok(keys.iter().take_while(|key| Some(*key) != left).count())
     }
 
-    /// Returns the deletes that a bulk write can carry, and the other keys to delete. Keeps no values.
+    /// Returns the deletes that a bulk write can carry, and the other keys to delete. Adds held leases to `leases`. Keeps no values.
     async fn read_keys(
         &self,
         keys: &[Bytes],
-        done: &mut PrefixDeletion,
+        leases: &mut Vec<Bytes>,
     ) -> Result<(Vec<(Bytes, Mutation)>, Vec<Doomed>), Problem> {
         let get = GetMany::new(Arc::clone(&self.client.cluster), keys.to_vec());
         let mut readings = get.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).stream();
@@ -287,7 +290,7 @@ impl DeletePrefix {
         while let Some(reading) = readings.try_next().await.map_err(|error| error.problem().clone())? {
             match reading.bulk_entry(None) {
                 _ if reading.is_absent() => {}
-                _ if reading.may_be_held_lease() => done.leases_kept += 1,
+                _ if reading.may_be_held_lease() => leases.push(reading.context().key().clone()),
                 Some(entry) => plain.push(entry),
                 None => others.push(Doomed { context: reading.context().clone(), repeats: None }),
             }
