@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::deployment::{Cluster, Http};
-use crate::program::{PATIENCE, wait};
+use crate::program::{PATIENCE, eventually, wait};
 
 #[test]
 fn many_clients_read_small_pages_and_batches_without_a_refusal() {
@@ -70,10 +70,14 @@ fn stalled_uploads_make_way_for_a_watch_event() {
     http.get("/v1/keys").is(200, "large");
     let events = http.open("GET /v1/watch?existing", &[], b"").into_body().into_reader();
     assert!(BufReader::new(events).lines().any(|line| line.unwrap().len() > 6 << 20));
-    let mut reply = BufReader::new(&uploads[0]).lines().map(Result::unwrap);
-    assert!(reply.next().unwrap().starts_with("HTTP/1.1 408"));
-    // The timeout for any body has another message.
-    assert!(reply.any(|line| line.contains("too slowly")));
+    // One eviction makes enough room, and it may hit any upload. The timeout for any body has another message.
+    let is_evicted = |upload: &TcpStream| {
+        let mut reply = [0; 4_096];
+        upload.set_nonblocking(true).unwrap();
+        let length = upload.peek(&mut reply).unwrap_or(0);
+        reply.starts_with(b"HTTP/1.1 408") && String::from_utf8_lossy(&reply[..length]).contains("too slowly")
+    };
+    eventually("an upload is evicted", || uploads.iter().any(is_evicted));
 }
 
 #[test]
