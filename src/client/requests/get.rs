@@ -53,8 +53,8 @@ impl Client {
         Some(answer)
     }
 
-    /// Reads a key. The result holds all of its concurrent values, and the [`Context`] that a write needs to
-    /// replace them.
+    /// Reads a key. The result holds all of its concurrent values, and the [`Context`](crate::Context) that a
+    /// write needs to replace them.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -89,8 +89,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// An error does not always mean that the change failed. [`CommittedWithConflict`] means that it **is
-    /// committed** but the concurrent values could not be merged, because new ones kept arriving or the key
+    /// An error does not always mean that the change failed. [`CommittedWithConflict`](crate::CommittedWithConflict)
+    /// means that it **is committed** but the concurrent values could not be merged, because new ones kept arriving or the key
     /// became unavailable. Do not retry such an update, because that would apply the change twice. The next
     /// update of the key merges the values. See [`UpdateError`] for the other variants.
     #[must_use = "the change may be committed despite an error: see `UpdateError::committed`"]
