@@ -462,6 +462,26 @@ fn every_message_survives_its_encoding() {
     check(peer_messages());
 }
 
+/// `STARLING_BLESS=1` rewrites the file. A changed line must follow the rules in [`crate::wire`], or needs a new ALPN.
+#[test]
+fn every_message_has_its_pinned_bytes() {
+    fn lines<T: Serialize>(kind: &str, messages: Vec<(impl AsRef<str>, T)>) -> String {
+        let hex =
+            |message| String::from_iter(codec::encode(message).iter().map(|byte| format!("{byte:02x}")));
+        String::from_iter(
+            messages.iter().map(|(name, message)| format!("{kind} {} {}\n", name.as_ref(), hex(message))),
+        )
+    }
+    let text = lines("request", requests()) + &lines("answer", answers()) + &lines("peer", peer_messages());
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/wire.hex");
+    if std::env::var_os("STARLING_BLESS").is_some_and(|value| value == "1") {
+        std::fs::write(path, &text).unwrap();
+    }
+    let pinned = std::fs::read_to_string(path).unwrap();
+    assert_eq!(text.lines().find(|line| !pinned.lines().any(|known| known == *line)), None);
+    assert_eq!(text.lines().count(), pinned.lines().count());
+}
+
 #[test]
 fn corrupt_messages_never_panic() {
     fn mutate<T: Serialize + DeserializeOwned>(messages: Vec<(impl AsRef<str>, T)>, rng: &mut Rng) -> usize {
