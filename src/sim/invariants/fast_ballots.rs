@@ -3,7 +3,7 @@
 //! A broken rule loses a write only together with a crash or a rival at the right moment, so this checker looks at the
 //! outputs of each process instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_core::causality::{Change, Record, RecordHash};
@@ -21,6 +21,8 @@ use crate::disk::Disk;
 /// The fast ballots of one process.
 #[derive(Default)]
 pub(crate) struct FastBallots {
+    /// All of them, so that a resent fast accept is recognised.
+    started: BTreeSet<(Bytes, Ballot)>,
     /// The hash of each state that it has proposed, until another node has shown it that state.
     unconfirmed: BTreeMap<(Bytes, Ballot), RecordHash>,
 }
@@ -45,7 +47,9 @@ impl FastBallots {
         let Replicate { key, record, purpose, .. } = message else { return None };
         let ballot = (key.clone(), record.promised()?);
         if let Purpose::FastAccept { .. } = purpose {
-            self.unconfirmed.insert(ballot, record.hash(key));
+            if self.started.insert(ballot.clone()) {
+                self.unconfirmed.insert(ballot, record.hash(key));
+            }
             return None;
         }
         // Repair may copy the bare promise.
