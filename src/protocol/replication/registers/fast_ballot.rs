@@ -21,8 +21,6 @@
 //! 5. B refuses under another slot digest, and while it rebuilds the slot.
 //! 6. B shows the state to nobody until it is durable, not even in repair.
 
-use std::time::Duration;
-
 use starling_core::causality::{ConditionalWrite, Record};
 use starling_core::consensus::Ballot;
 use starling_core::ring::slot::Slot;
@@ -30,9 +28,6 @@ use starling_core::wire::client::Level;
 
 use crate::replication::env::ReplicationEnv;
 use crate::replication::quorum::Quorum;
-
-/// If the local promise takes longer, the other replicas are asked for theirs, which can do without it.
-pub(super) const PROMISE_WAIT_MAX: Duration = Duration::from_millis(15);
 
 /// Whether the write should start with a fast ballot. A failed one leaves the outcome unknown, so it needs a reachable
 /// majority. A TTL needs a second replica's time before the state is computed.

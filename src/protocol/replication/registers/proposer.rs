@@ -16,7 +16,7 @@ use starling_core::wire::client::{Code, Level, Problem};
 use starling_core::wire::peer::{PeerRefusal, Purpose};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::fast_ballot::{self, PROMISE_WAIT_MAX};
+use super::fast_ballot;
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
 use crate::membership::NodeTime;
@@ -69,6 +69,8 @@ pub(crate) struct RegisterProposer {
     phase: Phase,
     phase_began: Moment,
     fast: Option<Fast>,
+    /// If the local promise takes longer, it is faster to ask the other replicas for theirs, which can do without it.
+    promise_wait: Duration,
     /// The requests of this phase.
     round: Round,
     /// Local replies that are waiting for the log to be synced.
@@ -164,6 +166,7 @@ impl RegisterProposer {
             phase: Phase::Preparing { replies: Vec::new() },
             phase_began: env.node.now.monotonic,
             fast: None,
+            promise_wait: env.majority_latency(key).max(env.config.hedge_min),
             round: Round::resending_after(env.config.resend_after, voters(key, Level::Majority, env), env),
             unsynced: VecDeque::new(),
             highest_seen: seen,
@@ -522,7 +525,7 @@ impl RegisterProposer {
     /// Counts the oldest pending local reply, which is now durable.
     fn on_logged(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
         if self.is_preparing() {
-            env.writes.is_promise_slow = env.node.now.monotonic >= self.phase_began + PROMISE_WAIT_MAX;
+            env.writes.is_promise_slow = env.node.now.monotonic >= self.phase_began + self.promise_wait;
         }
         match self.unsynced.pop_front() {
             Some(reply) if env.node.slots.is_readable(&self.key) => self.on_reply(env.node.id, reply, env),
@@ -573,7 +576,7 @@ impl RegisterProposer {
     }
 
     fn promise_due(&self) -> Moment {
-        if self.fast == Some(Fast::Promising) { self.phase_began + PROMISE_WAIT_MAX } else { Moment::NEVER }
+        if self.fast == Some(Fast::Promising) { self.phase_began + self.promise_wait } else { Moment::NEVER }
     }
 }
 
