@@ -420,10 +420,10 @@ impl Lab {
             self.start_and_wait(*index).map_err(|error| error.to_string())?;
         }
         if self.record.addresses() == addresses {
-            self.apply_faults_after_start(names)?;
+            self.apply_faults(names)?;
         } else if self.has_faults() {
             // Faults are keyed by address, so every node must be updated when an address changes.
-            self.apply_faults_after_start(&self.record.names())?;
+            self.apply_faults(&self.record.names())?;
         }
         Ok(self.each(names, |lab, index| match lab.nodes[index].state(&mut lab.supervisor) {
             State::Running { pid } => format!("restarted, process {pid}"),

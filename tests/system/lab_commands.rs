@@ -2,8 +2,10 @@
 
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use starling::lab::record::LabRecord;
@@ -94,6 +96,29 @@ fn faults_survive_restarts_and_pauses() {
     place.run(&["lab", "--dir", &lab.dir, "--detach"]).ok();
     assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["v"]));
     assert_eq!(lab.status().len(), 3);
+}
+
+#[test]
+fn healing_reaches_a_node_that_is_slow_after_its_pause() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "3");
+    let pid = Pid::from_raw(lab.pids()[1].try_into().unwrap());
+    lab.command("cut n1 <> n2").ok();
+    lab.command("pause n2").ok();
+    lab.command("heal").ok();
+    std::thread::scope(|scope| {
+        // The node stays unresponsive for longer than the lab waits for one answer.
+        scope.spawn(|| {
+            let until = Instant::now() + Duration::from_secs(5);
+            while Instant::now() < until {
+                kill(pid, Signal::SIGSTOP).unwrap();
+                std::thread::sleep(Duration::from_micros(20));
+            }
+            kill(pid, Signal::SIGCONT).unwrap();
+        });
+        lab.command("resume n2").ok();
+    });
+    lab.command("wait").ok();
 }
 
 #[test]

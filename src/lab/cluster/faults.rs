@@ -74,28 +74,29 @@ impl Lab {
                 }
             }
         }
-        let running = self.running_names();
-        self.apply_faults(&running)?;
+        self.apply_faults(&self.record.names())?;
         Ok(later)
     }
 
-    /// Applies the link faults on those of these nodes that are running, and retries until they respond. A
-    /// node that has just started may find that its data directory is stale. It then refuses connections
-    /// until it has either rejoined with an empty directory or exited.
-    pub(super) fn apply_faults_after_start(&mut self, names: &[String]) -> Result<(), String> {
+    /// Applies the faults on those of these nodes that are running, and retries until they respond. Nothing else would
+    /// correct a node that missed a change, and it may be slow for good reasons: it works off its backlog after a pause,
+    /// or it has just found that its data directory is stale, and refuses connections until it has rejoined or exited.
+    pub(super) fn apply_faults(&mut self, names: &[String]) -> Result<(), String> {
         let deadline = Instant::now() + START_DEADLINE;
         loop {
             let mut running = self.running_names();
             running.retain(|name| names.contains(name));
-            match self.apply_faults(&running) {
-                Err(_) if Instant::now() < deadline => std::thread::sleep(RETRY_INTERVAL),
+            match self.send_faults(&running) {
+                Err(_) if Instant::now() < deadline && !self.is_interrupted() => {
+                    std::thread::sleep(RETRY_INTERVAL)
+                }
                 result => return result,
             }
         }
     }
 
-    /// Applies the link faults and client faults on these running nodes, in parallel.
-    pub(super) fn apply_faults(&mut self, names: &[String]) -> Result<(), String> {
+    /// Sends the link faults and client faults to these running nodes, in parallel.
+    fn send_faults(&mut self, names: &[String]) -> Result<(), String> {
         let mut tasks = Vec::new();
         for name in names {
             let link_faults: Vec<AdminRequest> = if self.has_plain_links() {

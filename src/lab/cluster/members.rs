@@ -288,8 +288,7 @@ impl Lab {
         self.faults.add_node(&name, &self.record.names());
         self.start_empty(index, joins).map_err(|error| error.to_string())?;
         if self.has_faults() {
-            let running = self.running_names();
-            self.apply_faults(&running)?;
+            self.apply_faults(&self.record.names())?;
         }
         let node = self.status_of(&name)?.node;
         self.new_node = Some(node);

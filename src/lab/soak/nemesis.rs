@@ -34,11 +34,8 @@ const RING_CHANGE_MAX: Duration = Duration::from_secs(180);
 /// How often a pending membership change is resent and checked.
 const RING_CHANGE_POLL: Duration = Duration::from_secs(1);
 
-/// How long the nemesis tries to set the link faults on all running nodes.
-const SET_FAULTS_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How far back the timeline of a violation goes.
-const EVENTS_BEFORE: Duration = Duration::from_secs(30);
+/// How far back the timeline of a violation goes. A failure to recover shows the last faults before healing.
+const EVENTS_BEFORE: Duration = RECOVERY_MAX.saturating_add(Duration::from_secs(30));
 
 /// Injects faults into a lab.
 #[derive(Debug)]
@@ -303,7 +300,10 @@ impl Nemesis {
             Fault::Wipe(node) => self.restart(std::slice::from_ref(node)),
             Fault::Pause(nodes) => {
                 if let Err(why) = self.lab.resume(nodes) {
-                    self.recorder.event(format!("network faults not updated on resume: {why}"));
+                    self.violated(
+                        Invariant::Liveness,
+                        format!("a node is not responding after its pause: {why}"),
+                    );
                 }
                 self.recorder.event(format!("{} resumed", nodes.join(",")));
             }
@@ -386,19 +386,12 @@ impl Nemesis {
 
     /// Applies the active link faults on all running nodes.
     fn apply_link_faults(&mut self) {
-        let active_faults: Vec<Fault> = self.active.iter().map(|active| active.fault.clone()).collect();
-        let deadline = Instant::now() + SET_FAULTS_TIMEOUT;
-        loop {
-            let result = self.lab.change_faults(|faults, nodes| {
-                faults.heal();
-                active_faults.iter().for_each(|fault| fault.add_to(faults, nodes));
-            });
-            let Err(why) = result else { return };
-            self.restart_failed_nodes();
-            if Instant::now() > deadline {
-                return self
-                    .violated(Invariant::Liveness, format!("a node is not responding to the lab: {why}"));
-            }
+        let result = self.lab.change_faults(|faults, nodes| {
+            faults.heal();
+            self.active.iter().for_each(|active| active.fault.add_to(faults, nodes));
+        });
+        if let Err(why) = result {
+            self.violated(Invariant::Liveness, format!("a node is not responding to the lab: {why}"));
         }
     }
 
