@@ -86,8 +86,8 @@ class Lab:
         # Builds before 0.7.0 have none of these flags, and behave as if they were given.
         if b"--no-auth" in self.run("gateway --help"):
             flags += ["--no-auth", "--allow-non-atomic", "--allow-full-flush"]
-        process = redis_load.spawn(cleanup, self.binary, "gateway", *flags, *options)
-        return int(process.stdout.readline().rsplit(":", 1)[1])
+        self.gateway = redis_load.spawn(cleanup, self.binary, "gateway", *flags, *options)
+        return int(self.gateway.stdout.readline().rsplit(":", 1)[1])
 
     def attempts(self, operation):
         urls = re.findall(r"N\d+=(http://\S+)", self.run("lab --dir lab http").decode())

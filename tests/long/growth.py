@@ -2,7 +2,7 @@
 """Measures how one node's costs grow with its data: random keys of 40 bytes, and values of 100. Needs Linux.
 
 costs: CPU per imported key and per Redis GET, peak memory, disk use, the time to serve after kill -9 at the end of
-    an import, and the speed at which a second node joins.
+    an import, and the speed at which a second node joins. CPU time and memory include the Redis gateway.
 expiry: the number of expired keys that are still stored, while new ones arrive next to the permanent keys.
 """
 
@@ -23,7 +23,7 @@ from pathlib import Path
 from compare_builds import REPOSITORY, start_lab, summary
 from redis_load import call_each, connect, spawn
 
-CONNECTIONS = 64
+GETS_IN_FLIGHT = 64
 KEYS_PER_MSET = 100
 # The crash follows the import of this many more keys.
 KEYS_BEFORE_CRASH = 1_000_000
@@ -41,9 +41,9 @@ def record(number: int) -> tuple[str, str]:
     return text[:40], text[40:]
 
 
-def cpu_seconds(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+def cpu_seconds(*pids: int) -> float:
+    stats = (Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in pids)
+    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
 
 
 def peak_memory_mib(pid: int) -> int:
@@ -57,12 +57,16 @@ def disk_mib(directory: Path) -> int:
 
 
 class Starling:
-    """A lab, of which n1 is measured. The gateway is a separate process."""
+    """A lab, of which n1 and the gateway are measured."""
 
     def __init__(self, cleanup: ExitStack, binary: Path, options: argparse.Namespace) -> None:
         self.lab = cleanup.enter_context(start_lab(binary, options, options.nodes))
         self.cleanup, self.directory = cleanup, self.lab.directory / "lab/n1/data"
-        self.port, self.pid = self.lab.start_gateway(cleanup), self.status("pid")
+        self.start_gateway()
+
+    def start_gateway(self) -> None:
+        self.port = self.lab.start_gateway(self.cleanup)
+        self.pids = [self.status("pid"), self.lab.gateway.pid]
 
     def status(self, field: str, node: int = 0) -> int:
         return json.loads(self.lab.run("lab --dir lab --json status").splitlines()[node])[field]
@@ -78,7 +82,7 @@ class Starling:
         self.lab.run("lab --dir lab kill n1")
         self.lab.run("lab --dir lab restart n1")
         # The old gateway would add the time that it takes to reconnect.
-        self.port, self.pid = self.lab.start_gateway(self.cleanup), self.status("pid")
+        self.start_gateway()
 
 
 class Kvrocks:
@@ -96,7 +100,7 @@ class Kvrocks:
         flags += " --rocksdb.write_options.sync yes --rocksdb.block_cache_size 200"
         paths = ["--dir", self.directory, "--log-dir", self.directory]
         self.process = spawn(self.cleanup, self.binary, *paths, *flags.split())
-        self.pid = self.process.pid
+        self.pids = [self.process.pid]
 
     def load(self, keys: range) -> None:
         with connect(self.port) as connection:
@@ -132,27 +136,29 @@ def await_reply(store: Store, command: str, expected: str) -> None:
 def settle(store: Store) -> None:
     """Waits for flushes and compactions, so that their CPU time counts towards the work that caused them."""
     for _ in range(SETTLE_SECONDS_MAX):
-        before = cpu_seconds(store.pid)
+        before = cpu_seconds(*store.pids)
         time.sleep(1)
-        if cpu_seconds(store.pid) - before < IDLE_SHARE:
+        if cpu_seconds(*store.pids) - before < IDLE_SHARE:
             return
     print(f"the server is still busy after {SETTLE_SECONDS_MAX} s; its later work is not counted")
 
 
-def run_gets(store: Store, keys: int, seconds: int) -> tuple[int, float]:
-    """Returns the number of GETs, and the server's CPU time for each."""
-    connections = [connect(store.port) for _ in range(CONNECTIONS)]
-    before, gets, until = cpu_seconds(store.pid), 0, time.monotonic() + seconds
+def run_gets(store: Store, keys: int, seconds: int, depth: int = 1) -> tuple[int, float]:
+    """Returns the number of GETs, and the store's CPU time for each. Each connection has `depth` of them in flight."""
+    connections = [connect(store.port) for _ in range(GETS_IN_FLIGHT // depth)]
+    before, gets, until = cpu_seconds(*store.pids), 0, time.monotonic() + seconds
     while time.monotonic() < until:
-        records = [record(random.randrange(keys)) for _ in connections]
-        lengths = call_each(connections, (f"GET {key}" for key, _ in records))
-        for connection, length, (key, value) in zip(connections, lengths, records, strict=True):
-            assert length == f"${len(value)}" and connection.readline().decode().strip() == value, (
-                key,
-                length,
-            )
-        gets += CONNECTIONS
-    return gets, (cpu_seconds(store.pid) - before) / gets
+        pipelines = [[record(random.randrange(keys)) for _ in range(depth)] for _ in connections]
+        for connection, records in zip(connections, pipelines, strict=True):
+            connection.write("".join(f"GET {key}\r\n" for key, _ in records).encode())
+            connection.flush()
+        for connection, records in zip(connections, pipelines, strict=True):
+            for key, value in records:
+                length = connection.readline().decode().strip()
+                assert length == f"${len(value)}", (key, length)
+                assert connection.readline().decode().strip() == value, key
+        gets += GETS_IN_FLIGHT
+    return gets, (cpu_seconds(*store.pids) - before) / gets
 
 
 def join(store: Starling, keys: int, seconds_max: int) -> Iterator[tuple[str, float]]:
@@ -169,25 +175,26 @@ def join(store: Starling, keys: int, seconds_max: int) -> Iterator[tuple[str, fl
 def costs_of(store: Store, keys: int, options: argparse.Namespace) -> Iterator[tuple[str, float]]:
     seconds = options.seconds
     await_reply(store, "SET probe 1", "+OK")
-    before = cpu_seconds(store.pid)
+    before = cpu_seconds(*store.pids)
     store.load(range(keys))
     first_gets, first_cost = run_gets(store, keys, seconds)
     settle(store)
-    used = cpu_seconds(store.pid) - before
+    used = cpu_seconds(*store.pids) - before
     _, cost = run_gets(store, keys, seconds)
     yield "CPU per imported key, µs", (used - first_gets * cost) / keys * 1e6
     yield "CPU per GET right after the import, µs", first_cost * 1e6
     yield "CPU per GET later, µs", cost * 1e6
+    yield "CPU per pipelined GET, µs", run_gets(store, keys, seconds, depth=GETS_IN_FLIGHT)[1] * 1e6
     yield "disk, MiB", disk_mib(store.directory)
     store.load(range(keys, keys := keys + KEYS_BEFORE_CRASH))
-    yield "peak memory, MiB", peak_memory_mib(store.pid)
+    yield "peak memory, MiB", sum(map(peak_memory_mib, store.pids))
     started = time.monotonic()
     store.crash_and_restart()
     await_reply(store, f"EXISTS {record(keys - 1)[0]}", ":1")
     await_reply(store, "SET probe 2", "+OK")
     yield "first read and write after kill -9, s", time.monotonic() - started
     settle(store)
-    yield "peak memory after the restart, MiB", peak_memory_mib(store.pid)
+    yield "peak memory after the restart, MiB", sum(map(peak_memory_mib, store.pids))
     if isinstance(store, Starling) and options.join_seconds:
         yield from join(store, keys, options.join_seconds)
 
@@ -213,9 +220,9 @@ def expiry_of(store: Starling, keys: int, rate: int, minutes: int) -> Iterator[l
     settle(store)
     port = store.lab.start_gateway(store.cleanup, "--pipelines", "concurrent")
     connections = cycle([connect(port) for _ in range(PIPELINES)])
-    started, written = time.monotonic(), 0
+    node, started, written = store.status("pid"), time.monotonic(), 0
     for second in range(REPORT_SECONDS, 60 * minutes + 1, REPORT_SECONDS):
-        written_before, cpu_before = written, cpu_seconds(store.pid)
+        written_before, cpu_before = written, cpu_seconds(node)
         while time.monotonic() < started + second:
             connection = next(connections)
             if written >= PIPELINES * PIPELINE_DEPTH:
@@ -226,7 +233,7 @@ def expiry_of(store: Starling, keys: int, rate: int, minutes: int) -> Iterator[l
             connection.flush()
             written += PIPELINE_DEPTH
             time.sleep(max(0, started + written / rate - time.monotonic()))
-        new, cpu = written - written_before, cpu_seconds(store.pid) - cpu_before
+        new, cpu = written - written_before, cpu_seconds(node) - cpu_before
         yield [second, new / REPORT_SECONDS, written, store.status("keys") - keys, 100 * cpu / REPORT_SECONDS]
 
 
