@@ -1,4 +1,7 @@
-//! `update`, `update_merging` and contexts.
+//! `update`, `update_merging`, atomic updates and contexts.
+
+use starling::protocol::causality::Revision;
+use starling::protocol::wire::client::{ReadAnswer, Written};
 
 use super::*;
 
@@ -151,4 +154,23 @@ fn context_is_sent_with_its_own_key() {
     assert_eq!(cluster.writes().len(), 3);
     let first = &cluster.seen()[0].1.request;
     assert!(matches!(first, Request::Read(read) if read.r == Level::One && read.atomic == Some(true)));
+}
+
+#[test]
+fn atomic_get_in_the_batch_of_an_unknown_write_can_be_repeated() {
+    let requests = AtomicUsize::new(0);
+    let cluster =
+        Cluster::start(3, move |_, _| match (requests.fetch_add(1, Ordering::Relaxed), found(&[])) {
+            // The get joins the update while that fetches the key's state.
+            (0, Answer::Read(absent)) => {
+                let Answer::Written(fetched) = committed(0) else { unreachable!() };
+                let found = Some(Box::new(ReadAnswer { revision: Some(Revision::UNWRITTEN), ..absent }));
+                Reaction::Later(SHORT, Answer::Written(Written { dot: None, found, ..fetched }))
+            }
+            _ => Reaction::Answer(unknown(Code::Timeout)),
+        });
+    let key = cluster.client().atomic("k");
+    let (written, read) = block_on(futures_lite::future::zip(key.increment(1, None), key.get()));
+    assert!(matches!(written, Err(WriteError::Unknown(_))), "{written:?}");
+    assert!(matches!(read, Err(ReadError::Unavailable(_))), "{read:?}");
 }
