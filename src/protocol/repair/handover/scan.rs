@@ -153,10 +153,11 @@ impl Scan {
                 self.on_records(slot, keys, found, env)
             }
             // The slot is marked as corrupt. Retry once the disk has dropped its corrupt records.
-            (step, _) => {
+            (step @ Step::List(..), DiskReply::Listed { page: None, .. }) => {
                 self.steps.push_back(step);
                 self.next_step_at = env.node.now.monotonic + RETRY_AFTER;
             }
+            _ => return Err(UnexpectedReply),
         }
         Ok(Vec::new())
     }
