@@ -67,6 +67,9 @@ impl From<Problem> for HttpError {
                 problem.message,
             );
         }
+        if problem.is(&Reason::KeyIsACounter) {
+            return HttpError::new(StatusCode::CONFLICT, "conflict", problem.message);
+        }
         let status = match problem.code {
             Code::BadKey | Code::BadRequest | Code::ContextOfAnotherKey | Code::ContextDamaged => {
                 StatusCode::BAD_REQUEST

@@ -56,6 +56,10 @@ fn keys_are_written_read_listed_and_deleted() {
         http.send(&format!("POST /v1/counters/{path}"), &[], "").is(200, "");
     }
     http.send("POST /v1/counters/n", &[], "5").is(400, "?by=NUMBER");
+    let total = http.get("/v1/keys/n");
+    for (line, body) in [("PUT /v1/keys/n", "0"), ("DELETE /v1/keys/n", "")] {
+        http.send(line, &[("Starling-Context", total.header("starling-context"))], body).is(409, "counter");
+    }
     assert_eq!(http.get("/v1/keys/n").body, "8");
     http.send("PUT /v1/keys/brief?ttl=300ms", &[], "x").is(200, "");
     eventually("the value expires", || http.get("/v1/keys/brief").status == 404);
