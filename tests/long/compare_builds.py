@@ -152,7 +152,7 @@ def many_keys(binary, options):
     with start_lab(binary, options) as lab:
         lab.timed("import ../records.tsv")
         lab.timed("backup backups")
-        commands = ["export keys.jsonl", "delete --prefix key: --yes", "restore backups"]
+        commands = ["list --count", "export keys.jsonl", "delete --prefix key: --yes", "restore backups"]
         return {
             f"{words.split()[0]}, {name}": cost
             for words in commands
