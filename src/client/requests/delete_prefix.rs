@@ -92,7 +92,7 @@ impl Client {
     /// kept too; remove such a key with [`delete`](Client::delete).
     ///
     /// The deletion is not atomic. It reads each key first, and a value that is written after that read survives
-    /// it, unless the key is or becomes a counter, which is read again.
+    /// it. A counter, or a key with too many siblings, is read a second time, and deleted as it is then.
     /// An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
     ///
     /// ```no_run
