@@ -33,7 +33,7 @@ pub(crate) struct Access {
     /// When a peer first refused this one as revoked, since this one last had a link.
     refused_at: Mutex<Option<Instant>>,
     /// The last error from writing the certificate, as it was logged. `Some("")` before the first write.
-    certificate_error: Mutex<Option<String>>,
+    certificate_error: async_std::sync::Mutex<Option<String>>,
 }
 
 impl Access {
@@ -44,7 +44,7 @@ impl Access {
             is_unsaved: false.into(),
             received: Mutex::default(),
             refused_at: Mutex::default(),
-            certificate_error: Mutex::new(Some(String::new())),
+            certificate_error: Some(String::new()).into(),
         }
     }
 

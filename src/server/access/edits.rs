@@ -71,6 +71,8 @@ impl Access {
             }
         };
         self.update(driver, change).await?;
+        // The next command on this machine must find a new CA in `ca.pem`, or it would not trust this peer.
+        self.renew_certificate(driver).await;
         self.wait_until_spread(driver, SPREAD_WAIT).await;
         Ok(())
     }

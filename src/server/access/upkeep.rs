@@ -4,7 +4,6 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use starling_core::access::{KeyId, Kind};
-use starling_transport::access::Snapshot;
 use starling_transport::authority::Issued;
 
 use super::{Access, files};
@@ -44,17 +43,19 @@ impl Access {
         if !due.is_empty() || *self.is_unsaved.lock().await {
             self.apply(driver, |list| due.iter().for_each(|key| list.revoke(*key))).await;
         }
-        self.renew_certificate(driver, &current).await;
+        self.renew_certificate(driver).await;
         self.exit_if_revoked(driver);
     }
 
-    async fn renew_certificate(&self, driver: &Driver, current: &Snapshot) {
+    /// Issues and saves a new certificate if this peer's is outdated. Concurrent calls take turns.
+    pub(super) async fn renew_certificate(&self, driver: &Driver) {
+        let mut logged = self.certificate_error.lock().await;
+        let Some(current) = self.shared.list() else { return };
         let (Some(ca), Some((_, addresses))) = (current.list.ca(), driver.clock_and_addresses()) else {
             return;
         };
         let (old, addresses) =
             (self.shared.issued(), Vec::from_iter(addresses.iter().map(|address| address.ip())));
-        let logged = self.certificate_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_outdated = old.is_outdated(ca, &addresses);
         if !is_outdated && logged.is_none() {
             return;
@@ -67,10 +68,10 @@ impl Access {
         let (data, issued) = (self.data.clone(), self.shared.issued());
         let saved = async_std::task::spawn_blocking(move || files::save_credentials(&data, &issued)).await;
         let error = renewed.and(saved).err();
-        if let Some(error) = error.as_ref().filter(|_| error != logged) {
+        if let Some(error) = error.as_ref().filter(|_| error != *logged) {
             tracing::warn!("cannot renew this peer's certificate, and will keep trying: {error}");
         }
-        *self.certificate_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+        *logged = error;
     }
 
     fn exit_if_revoked(&self, driver: &Driver) {
