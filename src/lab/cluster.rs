@@ -36,6 +36,9 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
 /// How often the lab polls while it waits.
 const POLL: Duration = Duration::from_millis(50);
 
+/// The pause before a failed request is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The status text for a node that has left.
 const LEFT: &str = "has left the cluster";
 
@@ -228,6 +231,19 @@ impl Lab {
     fn failed(&self, index: usize, how: &str) -> LabError {
         let node = &self.nodes[index];
         LabError::Process(format!("{} {how}\n{}", node.name, node.log_tail()))
+    }
+
+    /// Repeats a request until it succeeds or `span` has passed, because a busy node can miss [`ANSWER_DEADLINE`].
+    fn retry<T>(&mut self, span: Duration, ask: impl Fn(&mut Lab) -> Result<T, String>) -> Result<T, String> {
+        let deadline = Instant::now() + span;
+        loop {
+            match ask(self) {
+                Err(_) if Instant::now() < deadline && !self.is_interrupted() => {
+                    std::thread::sleep(RETRY_INTERVAL)
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Whether Ctrl-C was pressed during the current command.

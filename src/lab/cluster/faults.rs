@@ -1,7 +1,5 @@
 //! Pushes link faults and client faults to the lab's nodes.
 
-use std::time::{Duration, Instant};
-
 use futures_lite::future::block_on;
 use starling_client::{AdminError, Client};
 use starling_core::ring::Zone;
@@ -13,8 +11,6 @@ use super::super::process::State;
 use super::client_faults::ClientFaults;
 use super::client_faults::command::Rule;
 use super::{Lab, OWN_CLIENT, START_DEADLINE};
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Lab {
     /// The faults between clients and the cluster.
@@ -82,17 +78,11 @@ impl Lab {
     /// correct a node that missed a change, and it may be slow for good reasons: it works off its backlog after a pause,
     /// or it has just found that its data directory is stale, and refuses connections until it has rejoined or exited.
     pub(super) fn apply_faults(&mut self, names: &[String]) -> Result<(), String> {
-        let deadline = Instant::now() + START_DEADLINE;
-        loop {
-            let mut running = self.running_names();
+        self.retry(START_DEADLINE, |lab| {
+            let mut running = lab.running_names();
             running.retain(|name| names.contains(name));
-            match self.send_faults(&running) {
-                Err(_) if Instant::now() < deadline && !self.is_interrupted() => {
-                    std::thread::sleep(RETRY_INTERVAL)
-                }
-                result => return result,
-            }
-        }
+            lab.send_faults(&running)
+        })
     }
 
     /// Sends the link faults and client faults to these running nodes, in parallel.

@@ -45,7 +45,7 @@ impl Lab {
                      `remove {name}` if it is permanently lost"
                 ));
             }
-            edits.push(RingEdit::Remove { node: self.status_of(name)?.node, is_lost: false });
+            edits.push(RingEdit::Remove { node: self.id_of_running(name)?, is_lost: false });
         }
         self.begin_change(edits, format!("{}: leaving; use `wait` to wait for completion", names.join(", ")))
     }
@@ -233,8 +233,14 @@ impl Lab {
     fn ask_ring(&mut self, request: &RingRequest) -> Result<RingAnswer, String> {
         let (mut newest, mut failed): (Option<RingAnswer>, _) = (None, "no node is running".to_owned());
         for name in self.running_names() {
-            let (client, node) = (self.client(&name)?, Name::new(&name)?);
-            match block_on(client.ring(Some(&node), request.clone())) {
+            let client = match self.client(&name) {
+                Ok(client) => client,
+                Err(why) => {
+                    failed = why;
+                    continue;
+                }
+            };
+            match block_on(client.ring(Some(&Name::new(&name)?), request.clone())) {
                 Ok(answer) => {
                     let is_newer =
                         newest.as_ref().is_none_or(|newest| newest.ring.version() < answer.ring.version());
@@ -251,9 +257,17 @@ impl Lab {
     fn find_member(&mut self, name: &str) -> Result<Option<NodeId>, String> {
         let ring = self.ask_ring(&RingRequest::QUESTION)?.ring;
         let other = self.running_names().into_iter().next().ok_or("no node is running")?;
-        let members = self.topology_of(&other)?.members.into_iter().map(|member| member.entry);
+        let members = self
+            .retry(BEGIN_MAX, |lab| lab.topology_of(&other))?
+            .members
+            .into_iter()
+            .map(|member| member.entry);
         let mut members = members.filter(|entry| entry.name.as_str() == name);
         Ok(members.find(|entry| ring.members().contains(entry.id)).map(|entry| entry.id))
+    }
+
+    fn id_of_running(&mut self, name: &str) -> Result<NodeId, String> {
+        Ok(self.retry(BEGIN_MAX, |lab| lab.status_of(name))?.node)
     }
 
     fn id_of_member(&mut self, name: &str) -> Result<NodeId, String> {
@@ -290,7 +304,7 @@ impl Lab {
         if self.has_faults() {
             self.apply_faults(&self.record.names())?;
         }
-        let node = self.status_of(&name)?.node;
+        let node = self.id_of_running(&name)?;
         self.new_node = Some(node);
         Ok((name, node))
     }
