@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
-use starling_client::Client;
+use starling_client::{Client, Deadlines};
 use starling_core::ring::entry::Name;
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::{Problem, Status};
@@ -75,7 +75,7 @@ pub(crate) struct StatusArgs {
 impl StatusArgs {
     pub(crate) fn run(self) -> CommandResult {
         let time_left = self.wait.map(|span| wait_for_connection(&self.connection, span)).transpose()?;
-        let connector = connector(&self.connection)?;
+        let mut connector = connector(&self.connection)?;
         if let Some(span) = time_left {
             let spinner = output::spinner("");
             wait_until_caught_up(&connector, span, |why| {
@@ -83,6 +83,9 @@ impl StatusArgs {
                 true
             })
             .map_err(Failure::Failed)?;
+            // The members have just answered, so the report must not take a slow one for a dead one.
+            connector.options.deadlines.request =
+                self.connection.deadline.unwrap_or(Deadlines::default().request);
         }
         let session = Session::open(connector).map_err(Failure::failed)?;
         if self.wait.is_some()
