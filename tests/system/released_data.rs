@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use starling::client::{Client, Condition, Level, Reading};
 
 use crate::lab::{TestLab, count};
-use crate::program::{Place, eventually, is_installed, wait};
+use crate::program::{PATIENCE, Place, eventually, is_installed, wait};
 use crate::redis::Gateway;
 
 /// The commands whose replies are in `expected-redis.txt`. The second set needs format 11.
@@ -93,7 +93,7 @@ type Contents = BTreeMap<Vec<u8>, Expected>;
 fn list_keys(client: &Client) -> BTreeSet<Vec<u8>> {
     let (mut keys, mut after) = (BTreeSet::new(), Some(bytes::Bytes::new()));
     while let Some(last) = after {
-        let page = wait(client.list("").after(last)).unwrap();
+        let page = wait(client.list("").after(last).deadline(PATIENCE)).unwrap();
         keys.extend(page.keys.iter().map(|key| key.to_vec()));
         after = page.next;
     }
@@ -102,8 +102,9 @@ fn list_keys(client: &Client) -> BTreeSet<Vec<u8>> {
 
 fn read<'a>(client: &Client, keys: impl Iterator<Item = &'a Vec<u8>>) -> impl Iterator<Item = Reading> {
     let keys = Vec::from_iter(keys);
-    let chunks =
-        keys.chunks(64).map(|keys| wait(client.batch(keys.iter().map(|key| client.get(key).r(Level::All)))));
+    let chunks = keys.chunks(64).map(|keys| {
+        wait(client.batch(keys.iter().map(|key| client.get(key).r(Level::All).deadline(PATIENCE))))
+    });
     Vec::from_iter(chunks.flatten().map(Result::unwrap)).into_iter()
 }
 

@@ -52,7 +52,8 @@ fn unread_responses_are_dropped_when_others_need_their_room() {
         io::copy(&mut response.into_body().into_reader(), &mut io::sink()).is_ok()
     };
     let complete = Vec::from_iter(unread.into_iter().map(is_complete));
-    assert!(!complete[0] && complete[21], "{complete:?}");
+    // An eviction may hit any response that has been stalled for long enough.
+    assert!(complete.contains(&false) && complete[21], "{complete:?}");
 }
 
 #[test]

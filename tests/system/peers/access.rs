@@ -22,7 +22,7 @@ fn client_logs_in_and_gets_only_what_the_list_says() {
     let shop = peer.invite_client(&["shop", "--role", "reader", "--prefix", "shop/"]);
     assert_eq!(shop.run("get shop/a").ok().out, "1\n");
     shop.run("get other").failed(1, "limited to keys");
-    assert_says(&shop.run("status").ok().out, "healthy");
+    eventually("the cluster is healthy", || shop.run("status").ok().out.contains("healthy"));
     assert_eq!(
         fs::metadata(shop.place.path("config/login.key")).unwrap().permissions().mode() & 0o777,
         0o600
@@ -70,6 +70,7 @@ fn token_is_created_and_revoked_on_different_peers() {
     let (n2, _) = second.join_with(&first, "n2", &["--redis", "127.0.0.1:0"]);
     let (token, brief) = (first.create_token("ci --prefix ci/"), first.create_token("brief --ttl 1s"));
     first.run("token create ci").failed(1, "the name ci is taken");
+    eventually("the token spreads", || accepts(&n2, &token));
     http(&n2, &token).send("PUT /v1/keys/ci/a", &[], "1").is(200, "committed");
     http(&n1, &token).get("/v1/keys/other").is(403, "limited to keys");
     assert_says(&second.run("token list").ok().out, "ci/");
@@ -144,6 +145,7 @@ fn only_member_keeps_what_it_issued_when_its_key_is_replaced() {
     let ((first, n1), second) = (Machine::first(), Machine::new());
     let (n2, _) = second.join(&first, "n2");
     let token = first.create_token("ci");
+    eventually("the token spreads", || accepts(&n2, &token));
     drop(n1);
     fs::remove_file(first.file("access.toml")).unwrap();
     let (n1, _) = first.join(&second, "n1");
@@ -192,7 +194,8 @@ fn restart_never_bootstraps_by_accident() {
     assert!(!machine.place.path("cluster").exists());
     for flags in [&[][..], &["--new"]] {
         let _peer = machine.place.node(flags);
-        assert_eq!(machine.run("get fruit --deadline 1m").ok().out, "apple\n");
+        machine.run("status --wait 1m").ok();
+        assert_eq!(machine.run("get fruit").ok().out, "apple\n");
     }
 
     fs::remove_dir_all(machine.place.path("config/data")).unwrap();

@@ -104,7 +104,8 @@ fn invitation_converts_a_lone_node() {
     assert_eq!(second.run("get fruit").ok().out, "apple\n");
     drop(n1);
     let _n1 = first.place.node(&[]);
-    assert_eq!(first.run("get fruit --deadline 1m").ok().out, "apple\n");
+    first.run("status --wait 1m").ok();
+    assert_eq!(first.run("get fruit").ok().out, "apple\n");
 }
 
 #[test]

@@ -40,8 +40,10 @@ fn cluster_does_everything_without_its_first_peer() {
     assert!(is_refused(&eve, &second) && is_refused(&eve, &third));
     assert_says(&session.sender.close_reason().unwrap().to_string(), "revoked");
     assert!(accepts(&n2, &token));
-    assert_eq!(shop.run("get fruit").ok().out, "apple\n");
-    assert!(!std::fs::read_to_string(shop.place.path("config/client.toml")).unwrap().contains(&eve.address));
+    eventually("the client forgets Eve", || {
+        assert_eq!(shop.run("get fruit").ok().out, "apple\n");
+        !std::fs::read_to_string(shop.place.path("config/client.toml")).unwrap().contains(&eve.address)
+    });
 
     // The rotation never reaches Eve, and cuts off only the clients.
     let old_ca = eve.read("ca.pem");
@@ -59,7 +61,8 @@ fn cluster_does_everything_without_its_first_peer() {
     let fourth = Machine::new();
     let (_n4, _) = fourth.join(&third, "n1");
     second.wait_for_three();
-    assert!(accepts(&n3, &fourth.create_token("new")));
+    let new = fourth.create_token("new");
+    eventually("the token spreads", || accepts(&n3, &new));
     drop(n2);
     std::fs::remove_dir_all(second.place.path("data")).unwrap();
     let _n2 = second.join(&fourth, "n2");
@@ -74,7 +77,7 @@ fn peer_leaves_from_its_own_machine_also_if_the_command_is_interrupted() {
     let left = third.run("members leave n3 --revoke-issued").ok();
     assert_says(&left.err, "can no longer read or write");
     assert_eq!(exit_code(&mut n3), Some(3));
-    assert!(is_refused(&third, &first) && !accepts(&n2, &token));
+    eventually("n3 and its token are revoked", || is_refused(&third, &first) && !accepts(&n2, &token));
 
     let leave = Node::spawn(first.place.command(&["members", "leave", "n2"]));
     eventually("the change begins", || n2.log().contains("leaving=\"n2\""));
@@ -108,13 +111,12 @@ fn peer_that_slept_trusts_eve_only_until_it_reaches_another_peer() {
     let (([first, second, eve], [n1, n2, n3]), sleeper) = (Machine::three(), Machine::new());
     let (n4, _) = sleeper.join_with(&first, "n4", &["--join", "manual"]);
     let earlier = first.create_token("earlier");
+    eventually("the token spreads", || accepts(&n3, &earlier) && accepts(&n4, &earlier));
     drop((n3, n4));
     let removed = first.run("members remove n3").ok();
     assert_says(&removed.err, "not confirmed by n4");
-    assert_says(
-        &first.run("status").ok().out,
-        "degraded - 2 of 2 nodes up; the latest revocation is not confirmed by n4",
-    );
+    let verdict = "degraded - 2 of 2 nodes up; the latest revocation is not confirmed by n4";
+    eventually(verdict, || first.run("status").ok().out.contains(verdict));
 
     // This is the documented limit. The two sides are also a partition, in which each edits its own list.
     drop((n1, n2));
@@ -159,6 +161,7 @@ fn eve_can_pose_as_a_peer_to_a_client_until_the_ca_is_rotated() {
     let is_distrusted = || shop.run(&format!("get k --connect {address}")).err.contains("cannot be trusted");
     assert!(!is_distrusted());
     first.run("access rotate-ca").ok();
+    assert_ne!(first.read("ca.pem"), eve.read("ca.pem"), "the command returns once the new CA is saved");
     shop.place.write("config/ca.pem", first.run("access ca").ok().out.as_bytes());
     assert!(is_distrusted());
 
@@ -175,6 +178,7 @@ fn revocation_survives_a_crash_and_an_old_copy_of_a_list() {
     let ((first, n1), second) = (Machine::first(), Machine::new());
     let (n2, _) = second.join(&first, "n2");
     let token = first.create_token("ci");
+    eventually("the token spreads", || accepts(&n2, &token));
     let old_list = second.read("access.toml");
     first.run("token revoke ci").ok();
     drop((n1, n2));

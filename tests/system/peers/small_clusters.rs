@@ -59,8 +59,11 @@ fn node_that_has_just_died_is_not_taken_for_one_behind_nat() {
     let mut cluster = Cluster::of(3);
     run(&cluster, "status --wait 2m").ok();
     drop(cluster.nodes.pop());
-    let status = run(&cluster, "status --deadline 500ms").ok().out;
-    assert!(status.contains("2 of 3 nodes up"), "{status}");
+    eventually("the other two answer in time", || {
+        let status = run(&cluster, "status --deadline 500ms").ok().out;
+        assert!(!status.contains("3 of 3 nodes up"), "{status}");
+        status.contains("2 of 3 nodes up")
+    });
 }
 
 #[test]

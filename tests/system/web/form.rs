@@ -102,7 +102,7 @@ fn live_page_keeps_its_level_and_key_and_numbers_writes_like_explain() {
     for number in 0..7 {
         lab.run(&format!("put hat v{number} via n2 w=all as carol")).ok();
     }
-    for line in ["restart n1", "restart n1", "wait", "set hat last via n1 w=all"] {
+    for line in ["restart n1", "wait", "restart n1", "wait", "set hat last via n1 w=all"] {
         lab.run(line).ok();
     }
     browser.go("back");
