@@ -85,7 +85,7 @@ impl Sites {
                 let put_if = |condition, value| write(Mutation::PutIf { condition, value, ttl: None });
                 self.time(via, put_if(Condition::Absent, value.clone()));
                 let took = self.time(via, put_if(Condition::Value(value), "new".into()));
-                (took, ROUND_TRIPS[via % 3][coordinator % 3] + 2 * NEAREST[coordinator % 3])
+                (took, ROUND_TRIPS[via % 3][coordinator % 3] + NEAREST[coordinator % 3])
             }
         }
     }
