@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use starling_core::config::{HintConfig, Limits};
 
-pub(super) use self::crowded::{CROWDED_ABSENCES, CROWDED_HINTS, CROWDED_LOSSES, FEW_HINTS};
+pub(super) use self::crowded::{CROWDED_ABSENCES, CROWDED_HINTS, CROWDED_LOSSES, FEW_HINTS, LOST_COPIES};
 pub(super) use self::features::*;
 pub(super) use self::outages::*;
 pub(super) use self::ring_changes::{
@@ -86,16 +86,6 @@ pub(super) const LOST_DISKS: Profile = Profile {
         swarm.from_the_start = false;
     },
     ..SWARM
-};
-
-/// A committed write is often on only two replicas when one of them loses its disk.
-pub(super) const LOST_COPIES: Profile = Profile {
-    description: "3 nodes, 20 keys; a slow network that loses a third of the messages; crashes, 30% of which lose the disk",
-    faults: |swarm| {
-        (LOST_DISKS.faults)(swarm);
-        swarm.conditions.loss_per_mille = 300;
-    },
-    ..LOST_DISKS
 };
 
 /// Five replicas, two of which may lose their disks at the same time.

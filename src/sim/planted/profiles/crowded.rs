@@ -16,6 +16,21 @@ pub(in super::super) const CROWDED_LOSSES: Profile = Profile {
     ..LOST_DISKS
 };
 
+/// A committed write is often on only two replicas when one of them loses its disk, and the rebuild takes long.
+pub(in super::super) const LOST_COPIES: Profile = Profile {
+    description: "3 nodes, 100 keys in two slots, listed two at a time; a slow network; short crashes, 30% of \
+                  which lose the disk; no room for hints",
+    faults: |swarm| {
+        (CROWDED_LOSSES.faults)(swarm);
+        swarm.span_max = Duration::from_millis(500);
+    },
+    clients: |clients| {
+        (CROWDED_LOSSES.clients)(clients);
+        clients.hint_bytes_max = 0;
+    },
+    ..CROWDED_LOSSES
+};
+
 /// Replicas miss writes to slots that span many pages, and only anti-entropy repairs them.
 pub(in super::super) const CROWDED_ABSENCES: Profile = Profile {
     description: "partitions and crashes; blind puts to 60 keys in two slots, listed two at a time; no \
