@@ -83,9 +83,9 @@ fn live_messages_are_drawn_and_die_at_a_cut_link() {
 
     browser.fill("#key", &format!("seat{ENTER}"));
     request(&browser, "bob", "get", "absent");
-    // Otherwise n2 and n3 could finish the ballot before n1 has promised.
+    // Otherwise n2 and n3 could finish the ballot before n1 has promised. A TTL rules out a fast ballot.
     lab.run("cut n2 > n3").ok();
-    lab.run("put seat taken if-absent via n2 as bob").ok();
+    lab.run("put seat taken if-absent ttl=1h via n2 as bob").ok();
     ["n2 to n1: prepare", "n1 to n2: promise", "n2 to n1: accept #1 taken"]
         .into_iter()
         .for_each(sees_message);
