@@ -117,3 +117,11 @@ pub(super) fn advance(
     }
     Some(new)
 }
+
+/// Moves the cursor back to just before an entry in a member's log, whose write was made at `written`.
+pub(super) fn stay_before(cursor: &mut WatchCursor, member: NodeId, entry: Lsn, written: WallTime) {
+    if let Some(position) = cursor.logs.get_mut(&member).and_then(|log| log.position.as_mut()) {
+        *position = Lsn(entry.0.saturating_sub(1)).min(*position);
+    }
+    cursor.caught_up_at = cursor.caught_up_at.min(written);
+}

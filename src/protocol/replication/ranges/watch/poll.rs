@@ -187,7 +187,7 @@ impl Poll {
             // A non-replica may only have handed the record over, but it may also have collected it before a
             // ring change (`watch_after_gc_and_a_ring_change`).
             self.collected.extend(page.collected.drain(..));
-            for (_, key, value) in page.changes.drain(..) {
+            for (lsn, key, value) in page.changes.drain(..) {
                 let record = value.open(&key);
                 // Tombstone GC removes a deleted register in two steps. It first *closes* the register, which
                 // leaves a record without siblings, and it removes that record in a later round. Treat both
@@ -202,7 +202,7 @@ impl Poll {
                 let replicas = [self.view.ring().replicas_of(slot), self.view.next_replicas(slot)];
                 let versions = self.keys.entry(key).or_default();
                 versions.is_logged_elsewhere |= !replicas.iter().any(|replicas| replicas.contains(member));
-                versions.logged.extend(record.map(|record| (*member, record)));
+                versions.logged.extend(record.map(|record| (*member, lsn, record)));
             }
         }
         self.prepare_snapshots();
@@ -233,7 +233,7 @@ impl Poll {
         }
     }
 
-    fn report(&mut self, cursor: WatchCursor, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn report(&mut self, mut cursor: WatchCursor, env: &mut ReplicationEnv<'_>) -> Progress {
         let has_gap = |replica| {
             self.cursor
                 .iter()
@@ -242,6 +242,7 @@ impl Poll {
         };
         let moving = self.view.changed_slots();
         let (mut changes, mut undecided, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut in_flight = Vec::new();
         for (key, mut versions) in std::mem::take(&mut self.keys) {
             let slot = Slot::of_key(&key);
             let replicas = self.view.ring().replicas_of(slot);
@@ -250,8 +251,9 @@ impl Poll {
                 !moving.contains(slot) && self.pages.get(replica).is_some_and(|(_, page)| page.is_steady)
             };
             versions.steady = replicas.iter().filter(is_steady).copied().collect();
-            versions.is_moving = moving.contains(slot);
+            versions.next_replicas = self.view.next_replicas(slot).to_vec();
             let mut report = versions.report(replicas, has_gap, self.started);
+            in_flight.append(&mut report.in_flight);
             let mut at = Timestamp::default();
             for state in report.states {
                 bytes += key.len() as u64 + state.encoded_len();
@@ -271,7 +273,13 @@ impl Poll {
         // The sort is stable, so the states of each key stay in order.
         changes.sort_by_key(|(at, _)| *at);
         let changes = changes.into_iter().map(|(_, change)| change).collect();
-        let has_more = self.pages.values().any(|(_, page)| page.through < page.end);
+        for (member, lsn, written) in in_flight {
+            cursor::stay_before(&mut cursor, member, lsn, written);
+        }
+        // Polling again at once is of no use for a log in which the cursor has stayed behind.
+        let has_more = self.pages.iter().any(|(member, (_, page))| {
+            page.through < page.end && cursor::of_member(&cursor, *member).position == Some(page.through)
+        });
         let collected = std::mem::take(&mut self.collected).into_iter().collect();
         let page = ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more };
         env.answer(self.origin, Answer::Changes(page));

@@ -48,7 +48,7 @@ impl KeyVersions {
         }
         let mut states = self.before_first_ballot(plain, replicas);
         states.extend(chosen.into_iter().rev().cloned());
-        Report { states, is_undecided }
+        Report { states, is_undecided, in_flight: Vec::new() }
     }
 
     /// The states that the key had before it became a register. A replica that missed the first ballot can hold later

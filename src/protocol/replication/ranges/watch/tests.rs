@@ -14,10 +14,12 @@ use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::history::{HistoryPage, HistoryReply};
 
 use super::cursor::{self, Pages};
-use super::versions::KeyVersions;
+use super::versions::{KeyVersions, Report};
 use crate::output::Output;
 use crate::replication::harness::{B, C, Harness, OWN, entry, key};
 use crate::replication::operation::Event;
+
+const REPLICAS: [NodeId; 3] = [OWN, B, C];
 
 /// The record after another actor has overwritten its values with the number `at`.
 fn put(old: &Record, at: u64) -> Record {
@@ -59,15 +61,21 @@ fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
 }
 
 fn report_with_steady(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
-    let replicas = [OWN, B, C];
-    let versions = KeyVersions {
-        is_moving: false,
-        before: replicas.into_iter().zip(before.iter().copied().cloned()).collect(),
-        logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
+    // No write is still in flight.
+    render(versions(steady, before, logged).report(&REPLICAS, |_| false, WallTime(5_000)))
+}
+
+fn versions(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)]) -> KeyVersions {
+    KeyVersions {
+        next_replicas: REPLICAS.to_vec(),
+        before: REPLICAS.into_iter().zip(before.iter().copied().cloned()).collect(),
+        logged: logged.iter().map(|(node, record)| (*node, Lsn(1), (*record).clone())).collect(),
         steady: steady.to_vec(),
         is_logged_elsewhere: false,
-    };
-    let report = versions.report(&replicas, |_| false, WallTime(0));
+    }
+}
+
+fn render(report: Report) -> String {
     let states = report.states.iter().map(|state| String::from_utf8(state.values().join(&b'+')).unwrap());
     states.chain(report.is_undecided.then(|| "?".to_owned())).collect::<Vec<_>>().join(" ")
 }
@@ -86,6 +94,24 @@ fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
     assert_eq!(report(&[one, one, none], &[(C, rival), (C, both), (B, both)]), "5+7");
     assert_eq!(report(&[none], &[(OWN, one)]), "?", "a single replica cannot settle the state");
     assert_eq!(report(&[none; 3], &[(NodeId(99), one)]), "?", "a hint may predate tombstone GC");
+}
+
+#[test]
+fn write_in_flight_is_left_for_the_next_poll() {
+    let none = &Record::default();
+    let one = &put(none, 1);
+    let two = &put(one, 2);
+    let report = |next_replicas: [NodeId; 3], logged: &[(NodeId, &Record)]| {
+        let versions =
+            KeyVersions { next_replicas: next_replicas.to_vec(), ..versions(&[], &[none; 3], logged) };
+        let report = versions.report(&REPLICAS, |_| false, WallTime(0));
+        (Vec::from_iter(report.in_flight.iter().map(|(node, ..)| *node)), render(report))
+    };
+    assert_eq!(report(REPLICAS, &[(OWN, one), (OWN, two), (B, one)]), (vec![OWN], "1".to_owned()));
+    // A ring change replaces C, so a quorum needs both of the others.
+    let next = [OWN, B, NodeId(99)];
+    assert_eq!(report(next, &[(OWN, one), (C, one)]), (vec![OWN, C], String::new()));
+    assert_eq!(report(next, &[(OWN, one), (B, one), (NodeId(99), two)]), (vec![NodeId(99)], "1".to_owned()));
 }
 
 #[test]

@@ -4,28 +4,35 @@
 //! as *news* unless a majority of the replicas already had it at the cursor. The last state reported includes
 //! everything that the replicas had at the cursor. So a watch may repeat a state, but never ends on a stale
 //! one.
+//!
+//! Only states that a majority holds are reported. A poll often finds a write that is still *in flight* to the other
+//! replicas. Reading that key would skip the writes that follow, so the cursor stays before the write instead.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use starling_core::causality::{OPERATION_LIFETIME, Record};
 use starling_core::consensus::Ballot;
-use starling_core::id::NodeId;
+use starling_core::id::{Lsn, NodeId};
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::changes::Lineage;
+
+/// How long a write that only a minority holds counts as in flight. After that, its key is undecided.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
 
 /// The records that the members returned for one key.
 #[derive(Debug, Default)]
 pub(super) struct KeyVersions {
-    /// The records logged after the cursor.
-    pub(super) logged: Vec<(NodeId, Record)>,
+    /// The records logged after the cursor, with their positions.
+    pub(super) logged: Vec<(NodeId, Lsn, Record)>,
     /// Each replica's record at the cursor.
     pub(super) before: BTreeMap<NodeId, Record>,
     /// The replicas whose states of a register are votes.
     pub(super) steady: Vec<NodeId>,
     /// Whether a member has logged the key that neither is a replica nor is becoming one.
     pub(super) is_logged_elsewhere: bool,
-    /// Whether a ring change is moving the key, so that a majority of its old replicas is no quorum.
-    pub(super) is_moving: bool,
+    /// The replicas after the current ring change, if there is one. A quorum also needs a majority of these.
+    pub(super) next_replicas: Vec<NodeId>,
 }
 
 /// A page's entry for one key.
@@ -35,6 +42,8 @@ pub(super) struct Report {
     pub(super) states: Vec<Record>,
     /// Whether only a read can determine the latest state.
     pub(super) is_undecided: bool,
+    /// The log entries that the next poll must read again, with the times of their writes.
+    pub(super) in_flight: Vec<(NodeId, Lsn, WallTime)>,
 }
 
 impl KeyVersions {
@@ -48,7 +57,7 @@ impl KeyVersions {
     ) -> Report {
         let majority = replicas.len() / 2 + 1;
         if self.before.len() < majority {
-            return Report { states: Vec::new(), is_undecided: true };
+            return Report { is_undecided: true, ..Report::default() };
         }
         if self.before.keys().filter(|replica| !has_gap(**replica)).count() >= majority {
             self.before.retain(|replica, _| !has_gap(*replica));
@@ -73,8 +82,8 @@ impl KeyVersions {
         // Records logged by hint holders or former replicas may predate a tombstone that the replicas have
         // garbage-collected.
         let is_at_replicas = |record: &&Record| self.of_replicas(replicas).any(|held| covers(held, record));
-        let (mut news, elsewhere): (Vec<&Record>, Vec<&Record>) =
-            self.logged.iter().map(|(_, record)| record).filter(is_news).partition(is_at_replicas);
+        let (mut news, mut elsewhere): (Vec<&Record>, Vec<&Record>) =
+            self.logged.iter().map(|(.., record)| record).filter(is_news).partition(is_at_replicas);
         // Sort into causal order: a context that dominates another has a greater sum of timestamps.
         news.sort_by_cached_key(|record| {
             (record.epoch(), record.context().iter().map(|dot| u128::from(dot.at.0)).sum::<u128>())
@@ -82,6 +91,11 @@ impl KeyVersions {
         let mut report = if self.of_replicas(replicas).any(|record| record.accepted().is_some()) {
             self.of_register(news, replicas)
         } else {
+            let in_flight = self.in_flight(is_news, replicas, now);
+            if !in_flight.is_empty() {
+                news.retain(|record| self.is_on_majority(record, replicas));
+                elsewhere.retain(|record| self.is_on_majority(record, replicas));
+            }
             let mut states = self.merged(&news);
             let is_undecided = states.last().is_some_and(|last| {
                 !self.is_on_majority(last, replicas)
@@ -89,10 +103,10 @@ impl KeyVersions {
                     || self.has_value_missing_from(last, replicas)
             });
             states.retain(|state| self.is_on_majority(state, replicas));
-            Report { states, is_undecided }
+            Report { states, is_undecided, in_flight }
         };
         // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
-        let is_lone = self.logged.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() < majority;
+        let is_lone = self.logged.iter().map(|(node, ..)| node).collect::<BTreeSet<_>>().len() < majority;
         let is_old =
             report.states.last().is_some_and(|last| written_at(last).millis().plus(OPERATION_LIFETIME) < now);
         // GC has closed the register, so its deletion was chosen. But the votes for it may be in the logs of former
@@ -102,13 +116,31 @@ impl KeyVersions {
             held_before(&has_seen) < majority && !report.states.iter().any(has_seen)
         };
         let mut closings =
-            self.logged.iter().filter(|(_, record)| record.context().is_empty() && !record.is_register());
+            self.logged.iter().filter(|(.., record)| record.context().is_empty() && !record.is_register());
         let misses_deletion =
-            closings.any(|(_, record)| record.closed().is_some() && is_deletion_unseen(record.closed()));
+            closings.any(|(.., record)| record.closed().is_some() && is_deletion_unseen(record.closed()));
         report.is_undecided |= misses_deletion
             || !elsewhere.is_empty()
             || (is_lone && is_old && held_before(&|held| held.context().is_empty()) >= majority);
         report
+    }
+
+    /// The log entries with news that no majority holds. Empty unless all of them are recent.
+    fn in_flight(
+        &self,
+        is_news: impl Fn(&&Record) -> bool,
+        replicas: &[NodeId],
+        now: WallTime,
+    ) -> Vec<(NodeId, Lsn, WallTime)> {
+        let unconfirmed = self
+            .logged
+            .iter()
+            .filter(|(.., record)| is_news(&record) && !self.is_on_majority(record, replicas));
+        let if_recent = |(node, lsn, record): &(NodeId, Lsn, Record)| {
+            let at = written_at(record).millis();
+            (now < at.plus(IN_FLIGHT_MAX) && at < now.plus(IN_FLIGHT_MAX)).then_some((*node, *lsn, at))
+        };
+        unconfirmed.map(if_recent).collect::<Option<_>>().unwrap_or_default()
     }
 
     /// Whether every later majority read sees this state or a successor. As for the acknowledgement of a write, the
@@ -120,8 +152,10 @@ impl KeyVersions {
                 && held.pins_missing_from(state).is_empty()
                 && state.pins_missing_from(held).is_empty()
         };
-        let holders = replicas.iter().filter(|replica| self.of_replicas(&[**replica]).any(holds));
-        !self.is_moving && holders.count() > replicas.len() / 2
+        // A node that is not a replica yet may have logged the record as a hint, and removed it since.
+        let is_holder = |node: &&NodeId| replicas.contains(node) && self.of_replicas(&[**node]).any(holds);
+        let has_majority = |set: &[NodeId]| set.iter().filter(is_holder).count() > set.len() / 2;
+        has_majority(replicas) && (self.next_replicas == replicas || has_majority(&self.next_replicas))
     }
 
     /// Whether [`absorb`] has left a write out of `state`. A GC round may have removed it, but it may also have been
@@ -141,7 +175,7 @@ impl KeyVersions {
 
     /// All records returned by the key's replicas.
     pub(super) fn of_replicas(&self, replicas: &[NodeId]) -> impl Iterator<Item = &Record> {
-        let logged = self.logged.iter().rev().map(|(node, record)| (node, record));
+        let logged = self.logged.iter().rev().map(|(node, _, record)| (node, record));
         logged.chain(&self.before).filter(|(node, _)| replicas.contains(node)).map(|(_, record)| record)
     }
 
