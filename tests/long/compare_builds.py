@@ -3,7 +3,8 @@
 
 memory: puts and gets of cached keys, at full load and one at a time.
 gets: gets of cached keys, with 1, 64 and 256 in flight.
-many-keys: an export, a prefix deletion, and a restore of the deleted keys, with --keys keys.
+many-keys: a listing, an export, a prefix deletion, and a restore of the deleted keys, with --keys keys.
+ten-times: the first three of these on a million keys, against 100,000 keys of the same cluster.
 attempts: the extra attempts that a healthy cluster receives at full load. Needs valkey-benchmark.
 large-values: puts of 256 KiB.
 large-data: puts of --keys keys, against the rate for keys that fit in the cache.
@@ -160,6 +161,23 @@ def many_keys(binary, options):
         }
 
 
+def ten_times(binary, options):
+    write_records(options.scratch, 1_100_000)
+    with start_lab(binary, options) as lab:
+        lab.timed("import ../records.tsv")
+        # The import's flushes must not count towards the first command.
+        for _ in range(30):
+            before = lab.cpu_seconds()
+            time.sleep(2)
+            if lab.cpu_seconds() - before < 0.2:
+                break
+        figures = {}
+        for words in ["list --count {}", "export - --prefix {}", "delete --prefix {} --yes"]:
+            few, many = (lab.costs(words.format(prefix)) for prefix in ["key:010", "key:00"])
+            figures |= {f"{words.split()[0]}, ratio of {name}": many[name] / few[name] for name in few}
+        return figures
+
+
 def write_records(directory, count):
     rows = (f"key:{number:08}\t{os.urandom(50).hex()}\n" for number in range(count))
     (directory / "records.tsv").write_text("key\tvalue\n" + "".join(rows))
@@ -301,6 +319,7 @@ EXPERIMENTS = {
         memory,
         gets,
         many_keys,
+        ten_times,
         attempts,
         large_values,
         large_data,
