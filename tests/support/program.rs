@@ -213,6 +213,10 @@ impl Drop for Node {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if let (true, Ok(log)) = (std::thread::panicking(), self.log.lock()) {
+            eprintln!("-- last log lines of process {}, newest first:", self.child.id());
+            log.lines().rev().take(8).for_each(|line| eprintln!("{line}"));
+        }
     }
 }
 
