@@ -12,9 +12,15 @@ fn copies_that_have_run_together_are_refused_by_the_original() {
     let price = |cluster: &Cluster, address: &str| {
         cluster.place.run(&["get", "price", "--connect", address]).ok().out
     };
+    // Each node coordinates a write, and so learns the runs of the others. One that remembered only the common past
+    // would be a true witness against the other side, whose nodes would exit.
     let set_price = |cluster: &Cluster, address: &str, price: &str| {
-        let set = ["set", "price", price, "--w", "all", "--connect", address];
-        eventually("the price is set", || cluster.place.run(&set).code == Some(0));
+        for via in ["n1", "n2", "n3"] {
+            let set = ["set", "price", price, "--w", "all", "--via", via, "--connect", address];
+            eventually(&format!("{via} sets the price to {price}"), || {
+                cluster.place.run(&set).code == Some(0)
+            });
+        }
     };
     let start_copies = |cluster: &Cluster, more_seeds: &[String]| {
         [0, 1, 2].map(|index| {
