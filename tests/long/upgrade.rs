@@ -256,7 +256,7 @@ fn invited_peers_start_from_their_files_and_are_converted() {
     assert_eq!(second.run(&["get", "fruit", "--r", "all"]).ok().out, "apple\n");
     // The first peer listens on loopback, and becomes its machine's peer at its next start.
     stop(peers.remove(0));
-    peers.push(start(&new, 0, &[]));
+    peers.push(start(&new, 0, &["--listen", first_address]));
     assert!(first.run(&["status", "--wait", "2m"]).ok().out.contains("3 of 3 nodes up"));
     peers.push(invite(&new, 3));
     assert!(on_first(&new, "status --wait 2m").ok().out.contains("4 of 4 nodes up"));
