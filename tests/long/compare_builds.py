@@ -4,7 +4,8 @@
 memory: puts and gets of cached keys, at full load and one at a time.
 gets: gets of cached keys, with 1, 64 and 256 in flight.
 many-keys: a listing, an export, a prefix deletion, and a restore of the deleted keys, with --keys keys.
-ten-times: the first three of these on a million keys, against 100,000 keys of the same cluster.
+ten-times: the CPU time and memory of the first three of these on --keys keys, against a tenth as many keys of the
+    same cluster. A deletion includes the GC of its tombstones.
 attempts: the extra attempts that a healthy cluster receives at full load. Needs valkey-benchmark.
 large-values: puts of 256 KiB.
 large-data: puts of --keys keys, against the rate for keys that fit in the cache.
@@ -27,6 +28,7 @@ import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from itertools import cycle
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -36,6 +38,7 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 CACHED_KEYS = 100_000
 RESTORED_KEYS = 200_000
 REDIS_KEYS = 20_000
+SETTLE_SECONDS_MAX = 900
 REDIS_COMMANDS = {
     "SET": "-d 1024 -t set",
     "GET": "-t get",
@@ -96,8 +99,21 @@ class Lab:
         series = rf'^starling_requests_total{{operation="{operation}".* (\d+)$'
         return sum(map(int, re.findall(series, metrics, re.MULTILINE)))
 
+    def statuses(self):
+        return [json.loads(line) for line in self.run("lab --dir lab --json status").splitlines()[:3]]
+
     def pids(self):
-        return [json.loads(line)["pid"] for line in self.run("lab --dir lab --json status").splitlines()[:3]]
+        return [status["pid"] for status in self.statuses()]
+
+    def settle(self, keys):
+        """Waits until the nodes are idle, and store only this many records. Returns their CPU time until then."""
+        began, deadline = self.cpu_seconds(), time.monotonic() + SETTLE_SECONDS_MAX
+        while time.monotonic() < deadline:
+            before = self.cpu_seconds()
+            time.sleep(2)
+            if self.cpu_seconds() - before < 0.2 and all(node["keys"] == keys for node in self.statuses()):
+                return self.cpu_seconds() - began
+        raise SystemExit(f"the nodes have not settled after {SETTLE_SECONDS_MAX} s: {self.statuses()}")
 
     def cpu_seconds(self):
         fields = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self.pids()]
@@ -162,24 +178,31 @@ def many_keys(binary, options):
 
 
 def ten_times(binary, options):
-    write_records(options.scratch, 1_100_000)
+    # The two prefixes are interleaved, so that the same share of each is still in the memtable.
+    few_keys, prefixes = options.keys // 10, ["few:"] + 10 * ["many:"]
+    write_records(options.scratch, 11 * few_keys, prefixes)
     with start_lab(binary, options) as lab:
         lab.timed("import ../records.tsv")
-        # The import's flushes must not count towards the first command.
-        for _ in range(30):
-            before = lab.cpu_seconds()
-            time.sleep(2)
-            if lab.cpu_seconds() - before < 0.2:
-                break
+        lab.settle(11 * few_keys)
+
+        def costs(words, prefix, keys_left):
+            figures = lab.costs(words.format(prefix))
+            if words.startswith("delete"):
+                figures["CPU, s"] += lab.settle(keys_left)
+            return figures
+
         figures = {}
         for words in ["list --count {}", "export - --prefix {}", "delete --prefix {} --yes"]:
-            few, many = (lab.costs(words.format(prefix)) for prefix in ["key:010", "key:00"])
-            figures |= {f"{words.split()[0]}, ratio of {name}": many[name] / few[name] for name in few}
+            few, many = costs(words, "few:", 10 * few_keys), costs(words, "many:", 0)
+            figures[f"{words.split()[0]}, CPU per key of the few, µs"] = few["CPU, s"] / few_keys * 1e6
+            for name in ["CPU, s", "client's memory, MiB"]:
+                figures[f"{words.split()[0]}, ratio of {name}"] = many[name] / few[name]
         return figures
 
 
-def write_records(directory, count):
-    rows = (f"key:{number:08}\t{os.urandom(50).hex()}\n" for number in range(count))
+def write_records(directory, count, prefixes=("key:",)):
+    keys = (f"{prefix}{number:08}" for number, prefix in zip(range(count), cycle(prefixes)))
+    rows = (f"{key}\t{os.urandom(50).hex()}\n" for key in keys)
     (directory / "records.tsv").write_text("key\tvalue\n" + "".join(rows))
 
 
@@ -360,7 +383,7 @@ def main():
     parser.add_argument("--seconds", type=int, default=60, help="the length of each benchmark")
     parser.add_argument("--rounds", type=int, default=3, help="runs per binary and experiment")
     parser.add_argument(
-        "--keys", type=int, default=1_000_000, help="large-data, many-keys: the number of keys"
+        "--keys", type=int, default=1_000_000, help="large-data, many-keys, ten-times: the number of keys"
     )
     options = parser.parse_args()
     binaries = [Path(binary).resolve() for binary in [options.starling, *options.beside]]
