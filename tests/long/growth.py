@@ -64,8 +64,8 @@ class Starling:
         self.cleanup, self.directory = cleanup, self.lab.directory / "lab/n1/data"
         self.start_gateway()
 
-    def start_gateway(self) -> None:
-        self.port = self.lab.start_gateway(self.cleanup)
+    def start_gateway(self, *flags: str) -> None:
+        self.port = self.lab.start_gateway(self.cleanup, *flags)
         self.pids = [self.status("pid"), self.lab.gateway.pid]
 
     def status(self, field: str, node: int = 0) -> int:
@@ -185,6 +185,9 @@ def costs_of(store: Store, keys: int, options: argparse.Namespace) -> Iterator[t
     yield "CPU per GET right after the import, µs", first_cost * 1e6
     yield "CPU per GET later, µs", cost * 1e6
     yield "CPU per pipelined GET, µs", run_gets(store, keys, seconds, depth=GETS_IN_FLIGHT)[1] * 1e6
+    if isinstance(store, Starling):
+        store.start_gateway("--pipelines", "concurrent")
+    yield "the same, concurrent in Starling, µs", run_gets(store, keys, seconds, GETS_IN_FLIGHT)[1] * 1e6
     yield "disk, MiB", disk_mib(store.directory)
     store.load(range(keys, keys := keys + KEYS_BEFORE_CRASH))
     yield "peak memory, MiB", sum(map(peak_memory_mib, store.pids))
