@@ -25,8 +25,9 @@ const VALUE_BYTES: usize = 1_024;
 /// Concurrent operations.
 const WORKERS: usize = 64;
 
-/// The size of a node's log: two segments, regardless of the store's size.
-const LOG_BYTES: u64 = 128 << 20;
+/// The limit of an idle node's log, as in `docs/operations/disk-space.md`: the current segment, a spare, and up
+/// to two closed segments that hold the history for watches.
+const LOG_BYTES_MAX: u64 = 256 << 20;
 
 /// The default `compact_floor_bytes`: smaller stores are not compacted. Even a compacted store keeps a few
 /// sled segments.
@@ -75,13 +76,27 @@ fn bytes_in(folder: &Path) -> u64 {
     sizes.sum()
 }
 
-/// Prints and returns the total number of keys on all nodes, and the largest disk usage of any node.
-fn look(lab: &TestLab, client: &Client, when: &str) -> (u64, u64) {
+/// The keys of all nodes, and the largest log and the largest store of any node.
+#[derive(Debug)]
+struct Usage {
+    keys: u64,
+    log_bytes: u64,
+    store_bytes: u64,
+}
+
+/// Measures and prints the usage.
+fn look(lab: &TestLab, client: &Client, when: &str) -> Usage {
     let keys = NODES.iter().map(|node| count(client, node, "keys").unwrap()).sum();
-    let sizes = NODES.map(|node| bytes_in(&lab.dir().join(node).join("data")));
-    let told: Vec<String> = sizes.iter().map(|bytes| format!("{} MiB", bytes >> 20)).collect();
-    println!("{when}: {keys} keys including tombstones; disk usage {}", told.join(", "));
-    (keys, sizes.into_iter().max().unwrap())
+    let (mut log_bytes, mut store_bytes) = (0, 0);
+    for node in NODES {
+        let data = lab.dir().join(node).join("data");
+        let log = bytes_in(&data.join("log"));
+        log_bytes = log_bytes.max(log);
+        store_bytes = store_bytes.max(bytes_in(&data).saturating_sub(log));
+    }
+    let (log, store) = (log_bytes >> 20, store_bytes >> 20);
+    println!("{when}: {keys} keys including tombstones; log {log} MiB, store {store} MiB");
+    Usage { keys, log_bytes, store_bytes }
 }
 
 #[test]
@@ -95,7 +110,8 @@ fn deleting_keys_frees_disk_space() {
                 client.put_blind(key(number), value).w(Level::Majority).await.unwrap();
             })
         });
-        let (_, full) = look(&lab, &client, &format!("round {round}, full"));
+        let usage = look(&lab, &client, &format!("round {round}, full"));
+        let full = usage.log_bytes + usage.store_bytes;
         let held = (all_keys() * VALUE_BYTES) as u64;
         assert!(
             full > held,
@@ -109,11 +125,11 @@ fn deleting_keys_frees_disk_space() {
         let began = Instant::now();
         loop {
             let when = format!("round {round}, {:.0} s after the last delete", began.elapsed().as_secs_f64());
-            let (keys, bytes) = look(&lab, &client, &when);
-            if keys == 0 && bytes <= LOG_BYTES + 2 * FLOOR_BYTES {
+            let usage = look(&lab, &client, &when);
+            if usage.keys == 0 && usage.log_bytes <= LOG_BYTES_MAX && usage.store_bytes <= 2 * FLOOR_BYTES {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "{keys} keys remain, using {bytes} bytes");
+            assert!(began.elapsed() < PATIENCE, "the space was not freed: {usage:?}");
             // A fixed sleep, so that the printed measurements are evenly spaced.
             std::thread::sleep(LOOK_EVERY);
         }
