@@ -145,11 +145,13 @@ impl Aim {
         self.next_at = now + self.span(INTERVAL_MS);
         self.target = TARGETS[self.rng.index(TARGETS.len())];
         let choice = self.rng.index(12);
-        // Counters and maps have few keys, so runs take every chance to combine them with corruption.
-        let corrupts =
-            matches!(OperationKind::of(request), Some(OperationKind::Increment | OperationKind::MapEdit))
-                && cluster.swarm.kinds.contains(&FaultKind::Rot)
-                && cluster.may_lose_disk(replica);
+        // Counters, maps and conditional writes have few keys, so runs take every chance to combine them with
+        // corruption.
+        let corrupts = matches!(
+            OperationKind::of(request),
+            Some(OperationKind::Increment | OperationKind::MapEdit | OperationKind::Cas)
+        ) && cluster.swarm.kinds.contains(&FaultKind::Rot)
+            && cluster.may_lose_disk(replica);
         let choice = if corrupts { CORRUPTION } else { choice };
         cluster.inject(FaultKind::Aim) && self.inject(cluster, choice, replica, &key)
     }
