@@ -144,10 +144,12 @@ fn campaign(seeds: Range<u64>, options: Options) -> Totals {
     }
     let cells =
         OPERATION_KINDS.into_iter().flat_map(|(kind, _)| FRAGILE_STATES.map(|(state, _)| (kind, state)));
-    for cell in cells.filter(|cell| is_meaningful(*cell) && !options.short && *seeds >= ALL_SEEDS.end) {
-        let reached = totals.coverage.get(&cell).copied().unwrap_or(0);
-        assert!(10 * reached >= *seeds, "only {reached} of {seeds} seeds reached {cell:?}");
-    }
+    let rare: Vec<_> = cells
+        .filter(|cell| is_meaningful(*cell) && !options.short && *seeds >= ALL_SEEDS.end)
+        .map(|cell| (cell, totals.coverage.get(&cell).copied().unwrap_or(0)))
+        .filter(|(_, reached)| 10 * reached < *seeds)
+        .collect();
+    assert!(rare.is_empty(), "fewer than a tenth of {seeds} seeds reached {rare:?}");
     totals
 }
 
