@@ -104,10 +104,11 @@ fn cluster_of_two_homes_and_two_servers_replaces_its_first_peer_under_load() {
     eventually("the certificate follows", || {
         fetch(&laptop, "192.0.2.55", ".config/starling", "login") == "apple\n"
     });
-    // The other peers may not have found the new address yet.
+    // The other peers may not have found the new address yet, and only a home can open its link to that address.
+    let refusals = ["is unreachable, so it cannot hand over", "a ring change needs 3 members to agree"];
     eventually("the moved peer leaves", || {
         let left = replacement.run("starling members leave replacement");
-        !left.err.contains("is unreachable, so it cannot hand over") && left.ok().code == Some(0)
+        !refusals.iter().any(|refusal| left.err.contains(refusal)) && left.ok().code == Some(0)
     });
     drop(server_node);
     eventually("the homes serve alone", || home_a.run("starling set fruit pear").code == Some(0));
