@@ -123,7 +123,6 @@ enum Command {
 }
 
 /// The entry point of the `starling` binary.
-#[must_use]
 pub fn main() -> ExitCode {
     let parsed = usage::with_groups(Cli::command()).try_get_matches();
     let command = match parsed.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {

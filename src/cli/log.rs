@@ -69,6 +69,8 @@ pub(crate) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle
     // At trace level the storage libraries log keys and values, which are user data. lsm-tree also logs routine work as info.
     let data = filter_fn(|about| match about.target() {
         target if target.starts_with("sled") => *about.level() != Level::TRACE,
+        // At every start, this module warns that its cache is too small for Bloom filters, which we do not use.
+        "lsm_tree::tree" => *about.level() == Level::ERROR,
         target if target.starts_with("lsm_tree") => *about.level() <= Level::WARN,
         _ => true,
     });

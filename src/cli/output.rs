@@ -82,7 +82,7 @@ impl Columns {
     /// Creates a table. A heading that starts with `>` marks a right-aligned column of numbers.
     pub(crate) fn new(headings: &[&str]) -> Columns {
         let mut table = Table::new();
-        table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+        table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
         if !shows_colours(&std::io::stdout()) {
             table.force_no_tty();
         }

@@ -68,7 +68,7 @@ impl Room {
         let max = if bytes <= SMALL_RESPONSES.0 { BUDGET_BYTES } else { BUDGET_BYTES - SMALL_RESPONSES.1 };
         // With raised limits, one response can be larger than the budget. It must still get its turn.
         let grow = |used: usize| (used - held + bytes.min(max / 2) <= max).then_some(used - held + bytes);
-        let has_grown = self.budget.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, grow).is_ok();
+        let has_grown = self.budget.used.try_update(Ordering::SeqCst, Ordering::SeqCst, grow).is_ok();
         if has_grown {
             self.bytes.store(bytes, Ordering::Relaxed);
         }

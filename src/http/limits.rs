@@ -79,7 +79,7 @@ impl Limiter {
     pub(super) fn take(&self, max: usize) -> Option<Permit> {
         let raise = |count| (count < max).then_some(count + 1);
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, raise)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, raise)
             .ok()
             .map(|_| Permit(Arc::clone(&self.0)))
     }

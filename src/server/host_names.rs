@@ -305,9 +305,10 @@ pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
     loop {
         let Some(strong) = driver.upgrade() else { return };
         let observed = strong.peers().observed();
-        let changed = Some(observed.changed()).filter(|_| observed.addresses() == names.observed);
+        let changed = observed.changed();
+        let is_current = observed.addresses() == names.observed;
         drop(strong);
-        if let Some(changed) = changed {
+        if is_current {
             within(LOOKUP_INTERVAL, changed).await;
         }
         let Some(strong) = driver.upgrade() else { return };

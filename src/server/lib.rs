@@ -178,7 +178,7 @@ pub enum RunError {
         /// The latest run of this node that the member knows of, and the log position it had reached.
         remembers: BootRecord,
         /// This process's report of its current and previous runs.
-        claim: BootClaim,
+        claim: Box<BootClaim>,
     },
     /// The node is new, but the cluster already has a member with its name.
     #[error(

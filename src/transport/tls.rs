@@ -68,8 +68,14 @@ impl TlsError {
     }
 }
 
-/// The cryptography provider for both sides. Set explicitly, since a process may have several
-/// providers. AES-128-GCM comes first because it is the cheapest cipher on CPUs with AES instructions.
+/// The cryptography provider that the crate's features select. A process may have several, so nothing relies on
+/// rustls's own choice.
+#[allow(deprecated, reason = "ring lacks a post-quantum key exchange; the `aws-lc-rs` feature has one")]
+pub fn default_provider() -> CryptoProvider {
+    provider::default_provider()
+}
+
+/// The cryptography provider for both sides. AES-128-GCM comes first because it is the cheapest cipher on CPUs with AES instructions.
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
@@ -77,7 +83,7 @@ pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
             provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
             provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
-        ..provider::default_provider()
+        ..default_provider()
     })
 }
 

@@ -12,7 +12,6 @@
 //! The separate stream makes little difference on loopback, but lowers p99 many times over on the lossy link.
 //! There, p99 is even higher with no bulk data than with a separate stream, because QUIC is slow to notice a
 //! lost datagram when no other datagram follows it.
-#![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::sync::Arc;

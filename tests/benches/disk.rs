@@ -4,7 +4,6 @@
 //! values of `STARLING_VALUE_BYTES` (1,024), overwrites random keys for `STARLING_ROUNDS` (3) times that many
 //! writes, reads random keys, and reopens the disk. CPU time and written bytes include all threads.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::time::{Duration, Instant};

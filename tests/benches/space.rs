@@ -9,7 +9,6 @@
 //!
 //! After each round, the sizes of the log and the store are printed next to the live data.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::collections::VecDeque;

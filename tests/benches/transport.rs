@@ -8,7 +8,6 @@
 //! A closed loop with a fixed number of requests in flight: the server responds to each batch inline, and the
 //! client sends a new request for every response. CPU time is measured for the whole process, which runs both
 //! ends.
-#![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::time::{Duration, Instant};

@@ -8,6 +8,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 tools=$PWD/target/cross
+# conda-forge's Rust is older than Starling requires, hence `--ignore-rust-version` below.
 if [ ! -x "$tools/rust/bin/cargo" ]; then
     micromamba create -y -q -p "$tools/rust" --override-channels -c conda-forge \
         rust=1.96 rust-std-aarch64-apple-darwin rust-std-x86_64-pc-windows-msvc
@@ -37,13 +38,13 @@ macos() {
     echo 'enum { kCCSuccess = 0 };' >"$tools/include/CommonCrypto/CommonCryptoError.h"
     echo 'int CCRandomGenerateBytes(void *, unsigned long);' >"$tools/include/CommonCrypto/CommonRandom.h"
     CC_aarch64_apple_darwin=$(c_compiler aarch64-macos) AR_aarch64_apple_darwin="$tools/python/ziglang/zig ar" \
-        cargo check --locked --target aarch64-apple-darwin --all-targets
+        cargo check --locked --ignore-rust-version --target aarch64-apple-darwin --all-targets
 }
 
 # Zig has MinGW's headers and not Microsoft's, which is enough for objects that are never linked.
 windows() {
     CC_x86_64_pc_windows_msvc=$(c_compiler x86_64-windows-gnu) AR_x86_64_pc_windows_msvc="$tools/python/ziglang/zig lib" \
-        cargo check --locked --target x86_64-pc-windows-msvc -p starling-kv --no-default-features --features client
+        cargo check --locked --ignore-rust-version --target x86_64-pc-windows-msvc -p starling-kv --no-default-features --features client
 }
 
 for platform in ${1:-windows macos}; do

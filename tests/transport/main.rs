@@ -1,6 +1,5 @@
 //! Tests of links between real sockets on loopback: order, limits, unauthenticated peers, certificates, faults.
 #![cfg(feature = "transport")]
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod faults;
 mod invitations;

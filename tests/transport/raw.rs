@@ -6,6 +6,7 @@ use quinn::{ClientConfig, Connection, ConnectionError, RecvStream, SendStream, S
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use starling::transport::authority::Issued;
+use starling::transport::tls::default_provider;
 
 use super::*;
 
@@ -34,7 +35,7 @@ impl RawEndpoint {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(trusted.as_bytes()).unwrap()).unwrap();
         let (chain, key) = chain_and_key(issued);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(default_provider());
         let mut tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
@@ -50,7 +51,7 @@ impl RawEndpoint {
 
     pub(super) fn server(issued: &Issued, alpn: &[u8]) -> RawEndpoint {
         let (chain, key) = chain_and_key(issued);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(default_provider());
         let mut tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()

@@ -35,7 +35,7 @@ impl Backoff {
     /// that is larger than the remaining count is not skipped.
     fn skips_batch(&self, records: usize) -> bool {
         let take = |left: usize| left.checked_sub(records);
-        self.records_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.records_to_skip.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

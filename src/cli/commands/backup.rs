@@ -141,7 +141,7 @@ impl BackupArgs {
             progress.suspend(|| match checked {
                 Ok(backup) => self.show(&backup),
                 Err(error) => {
-                    Failure::from(error).report();
+                    let _ = Failure::from(error).report();
                     result = Err(Failure::AlreadyReported);
                 }
             })

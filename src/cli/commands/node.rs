@@ -208,8 +208,8 @@ impl NodeArgs {
             invitation.map_or(if self.new { Origin::New } else { Origin::Unstated }, Origin::Invitation);
         let mut sources = self.sources();
         let files = sources.read_files().map_err(Failure::Failed)?;
-        sources.flags.data = Some(directory::choose(sources.merge(files.clone()), &origin)?)
-            .filter(|_| sources.flags.data.is_some() || files.data.is_none());
+        let chosen = directory::choose(sources.merge(files.clone()), &origin)?;
+        sources.flags.data = (sources.flags.data.is_some() || files.data.is_none()).then_some(chosen);
         let (_log, log_filter) = log::start_log(&sources.merge(files.clone()).log.resolve())?;
         let startup =
             Startup::prepare(&sources.flags, files.clone(), &origin, None).map_err(Failure::failed)?;

@@ -35,9 +35,7 @@ impl ClusterSecret {
     #[must_use]
     pub fn draw(rng: &mut Rng) -> ClusterSecret {
         let mut key = [0; 32];
-        for chunk in key.chunks_exact_mut(8) {
-            chunk.copy_from_slice(&rng.bits().to_le_bytes());
-        }
+        key.as_chunks_mut().0.fill_with(|| rng.bits().to_le_bytes());
         ClusterSecret::new(key)
     }
 

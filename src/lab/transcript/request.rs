@@ -40,7 +40,7 @@ impl Translator {
             Ok(words) => step.text = words.join(" "),
             Err(why) => return step.left_out = Some(why.to_owned()),
         }
-        step.key = Some(operation.key.clone()).filter(|_| operation.action != Action::List);
+        step.key = (operation.action != Action::List).then(|| operation.key.clone());
         step.expectations = self.expectations(&operation.key, &result.observed).unwrap_or_default();
         if matches!(
             result.observed,

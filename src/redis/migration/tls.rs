@@ -13,6 +13,7 @@ use rustls::{
     CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
     SignatureScheme,
 };
+use starling_transport::tls::default_provider;
 
 #[derive(Default)]
 pub struct TlsOptions {
@@ -33,7 +34,9 @@ impl TlsOptions {
         roots.add_parsable_certificates(
             given.clone().unwrap_or_else(|| rustls_native_certs::load_native_certs().certs),
         );
-        let builder = ClientConfig::builder();
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?;
         let algorithms = builder.crypto_provider().signature_verification_algorithms;
         let verifier =
             Verifier { roots, given: given.unwrap_or_default(), is_insecure: self.is_insecure, algorithms };

@@ -57,8 +57,11 @@ impl Driver {
                 self.fail(RunError::Fenced { generation: *generation });
             }
             Notice::Denied { by, remembers, claim } => {
-                let error =
-                    RunError::StaleDirectory { by: name(*by), remembers: *remembers, claim: claim.clone() };
+                let error = RunError::StaleDirectory {
+                    by: name(*by),
+                    remembers: *remembers,
+                    claim: Box::new(claim.clone()),
+                };
                 self.fail(error);
             }
             Notice::NameTaken { member } => {

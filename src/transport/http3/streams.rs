@@ -1,9 +1,9 @@
 //! Adapts quinn streams to h3's traits.
 //!
 //! The usual adapter, h3-quinn 0.0.10, cannot stop a stream after a read on it has returned `Pending`, and
-//! does not limit read-ahead. h3 0.0.8 needs such a limit: it buffers every frame other than DATA in full,
-//! whatever length the frame claims, before it checks any limit. An unauthenticated client could therefore
-//! exhaust the node's memory with one endless HEADERS frame.
+//! does not limit read-ahead. h3 0.0.9 needs such a limit: it buffers a HEADERS frame of up to 1 MiB in full
+//! before it checks the configured size. An unauthenticated client could therefore fill that much of the node's
+//! memory with each stream.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -189,6 +189,9 @@ pub fn connection_error(error: ConnectionError) -> ConnectionErrorIncoming {
     match error {
         ConnectionError::ApplicationClosed(close) => {
             ConnectionErrorIncoming::ApplicationClose { error_code: close.error_code.into() }
+        }
+        ConnectionError::ConnectionClosed(close) => {
+            ConnectionErrorIncoming::ConnectionClosed { error_code: close.error_code.into() }
         }
         ConnectionError::TimedOut => ConnectionErrorIncoming::Timeout,
         other => ConnectionErrorIncoming::Undefined(Arc::new(other)),

@@ -21,6 +21,7 @@ use starling::protocol::wire::peer::{Hello, PeerMessage};
 use starling::protocol::wire::run_history::RunHistory;
 use starling::transport::authority::Issued;
 use starling::transport::runtime::AsyncStd;
+use starling::transport::tls::default_provider;
 use starling::transport::{CloseCode, Endpoint, EndpointOptions, Link, LinkError, Protocol};
 
 use super::*;
@@ -40,7 +41,7 @@ async fn connect_raw(
     roots.add(CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes()).unwrap()).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(issued.chain.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(default_provider());
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

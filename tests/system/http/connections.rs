@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use starling::client::{Client, Code, ConnectOptions, Credentials, WriteError};
+use starling::transport::tls::default_provider;
 use time::{Duration, OffsetDateTime};
 
 use crate::browser::Browser;
@@ -90,10 +91,14 @@ fn tls_connection(
     let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(der(ca)).unwrap();
-    let config = ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(
-        vec![der(certificate)],
-        PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap(),
-    );
+    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_auth_cert(
+            vec![der(certificate)],
+            PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap(),
+        );
     let tls = ClientConnection::new(Arc::new(config.unwrap()), "localhost".try_into().unwrap()).unwrap();
     KeepAlive(BufReader::new(StreamOwned::new(tls, connect(address))))
 }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
@@ -28,7 +30,7 @@ fn stop_passing_on_ignored_signals() {
     let this = Process::find(Pid::this()).unwrap();
     for signal in [Signal::SIGINT, Signal::SIGHUP] {
         if cfg!(target_os = "linux") && this.may_ignore(signal) {
-            signal_hook::flag::register(signal as i32, Default::default()).unwrap();
+            signal_hook::flag::register(signal as i32, Arc::new(AtomicBool::new(false))).unwrap();
         }
     }
 }

@@ -82,7 +82,7 @@ fn cannot_write(file: &Path, error: &dyn std::fmt::Display) -> Failure {
 fn table(measurements: &[Measurement]) -> Table {
     let mut table = Table::new();
     let sizes = measurements.iter().map(|measurement| measurement.nodes.to_string());
-    table.load_preset(presets::NOTHING).set_header(["nodes".to_owned()].into_iter().chain(sizes));
+    table.load_style(presets::NOTHING).set_header(["nodes".to_owned()].into_iter().chain(sizes));
     for (title, decimals, value) in ROWS {
         let values = measurements.iter().map(|measurement| format!("{:.decimals$}", value(measurement)));
         table.add_row([title.to_owned()].into_iter().chain(values));
