@@ -23,6 +23,7 @@ PORT, TOKEN, CA, CERTIFICATE, KEY, *PID = sys.argv[1:]
 BEARER = [("authorization", f"Bearer {TOKEN}")]
 LARGEST = bytes(range(256)) * 4096
 H3_NO_ERROR = 0x100
+H3_EXCESSIVE_LOAD = 0x107
 
 
 def with_curl():
@@ -136,16 +137,24 @@ async def with_aioquic():
         assert (await client.request("PUT", "/v1/keys/fruit", [b"begun"], length, False))[0] == 413
         assert await asyncio.wait_for(client.stops[stream].get(), 25) == H3_NO_ERROR
 
-        # A head that claims a gigabyte: the node stops reading, so flow control stops the sender.
-        quic = client._quic
-        stream = quic.get_next_available_stream_id()
-        quic.send_stream_data(stream, b"\x01\xbf\xff\xff\xff" + LARGEST * 4)
-        sender, sent = quic._streams[stream].sender, -1
-        while sent != sender.highest_offset:
-            sent = sender.highest_offset
+        # Eight heads of 1 MiB each: the node stops reading, so flow control stops the sender.
+        quic, senders, sent = client._quic, [], -1
+        for _ in range(8):
+            stream = quic.get_next_available_stream_id()
+            quic.send_stream_data(stream, b"\x01\x80\x10\x00\x00" + LARGEST)
+            senders.append(quic._streams[stream].sender)
+        while sent != (sent := sum(sender.highest_offset for sender in senders)):
             for _ in range(5):
                 await client.ping()
-        assert sent < 3 * len(LARGEST), sent
+        assert 3 * len(LARGEST) < sent < 6 * len(LARGEST), sent
+
+    # A head that claims a gigabyte ends the connection.
+    async with connection(has_certificate=True) as client:
+        quic = client._quic
+        quic.send_stream_data(quic.get_next_available_stream_id(), b"\x01\xbf\xff\xff\xff")
+        client.transmit()
+        await client.wait_closed()
+        assert quic._close_event.error_code == H3_EXCESSIVE_LOAD
 
 
 async def with_unread_responses():
