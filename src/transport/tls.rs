@@ -75,7 +75,8 @@ pub fn default_provider() -> CryptoProvider {
     provider::default_provider()
 }
 
-/// The cryptography provider for both sides. AES-128-GCM comes first because it is the cheapest cipher on CPUs with AES instructions.
+/// The cryptography provider for both sides. AES-128-GCM comes first because it is the cheapest cipher on
+/// CPUs with AES instructions.
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
