@@ -167,9 +167,8 @@ impl Poll {
             self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
                 && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
         };
-        if !RingQuorum::new(self.view.replica_sets(), Level::Majority).is_possible(is_complete) {
-            align(&mut self.pages);
-        }
+        let has_all = RingQuorum::new(self.view.replica_sets(), Level::Majority).is_possible(is_complete);
+        let later = if has_all { Vec::new() } else { align(&mut self.pages) };
         let advance = |old| cursor::advance(old, &self.view, &self.pages, self.started);
         let Some(next) = self.cursor.as_ref().and_then(advance) else {
             let page = ChangePage {
@@ -203,6 +202,11 @@ impl Poll {
                 let versions = self.keys.entry(key).or_default();
                 versions.is_logged_elsewhere |= !replicas.iter().any(|replicas| replicas.contains(member));
                 versions.logged.extend(record.map(|record| (*member, lsn, record)));
+            }
+        }
+        for (member, key, value) in later {
+            if let Some(versions) = self.keys.get_mut(&key) {
+                versions.later.extend(value.open(&key).map(|record| (member, record)));
             }
         }
         self.prepare_snapshots();
@@ -319,18 +323,20 @@ impl Operation for Poll {
 
 /// Truncates all pages at the timestamp where the earliest incomplete page ends. A replica that was down has
 /// a short log, so without the truncation its page could report a key's final state before the pages from the
-/// other logs reach that key's earlier states.
-fn align(pages: &mut Pages) {
+/// other logs reach that key's earlier states. Returns the entries that were cut off.
+fn align(pages: &mut Pages) -> Vec<(NodeId, Bytes, StoredValue)> {
     let time =
         |(_, key, value): &(Lsn, Bytes, StoredValue)| value.open(key).ok().map(|record| written_at(&record));
     let incomplete = pages.values().filter(|(_, page)| page.through < page.end);
     let Some(end) = incomplete.filter_map(|(_, page)| page.changes.iter().map(time).max()).min() else {
-        return;
+        return Vec::new();
     };
-    for (_, page) in pages.values_mut() {
+    let mut later = Vec::new();
+    for (member, (_, page)) in pages {
         if let Some(first_later) = page.changes.iter().position(|change| time(change) > end) {
             page.through = Lsn(page.changes[first_later].0.0.saturating_sub(1));
-            page.changes.truncate(first_later);
+            later.extend(page.changes.drain(first_later..).map(|(_, key, value)| (*member, key, value)));
         }
     }
+    later
 }

@@ -70,6 +70,7 @@ fn versions(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)])
         next_replicas: REPLICAS.to_vec(),
         before: REPLICAS.into_iter().zip(before.iter().copied().cloned()).collect(),
         logged: logged.iter().map(|(node, record)| (*node, Lsn(1), (*record).clone())).collect(),
+        later: Vec::new(),
         steady: steady.to_vec(),
         is_logged_elsewhere: false,
     }

@@ -25,6 +25,9 @@ const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
 pub(super) struct KeyVersions {
     /// The records logged after the cursor, with their positions.
     pub(super) logged: Vec<(NodeId, Lsn, Record)>,
+    /// Records from beyond the end of this page. They are not reported yet, but show that a replica which missed a
+    /// state has a successor of it (`watch_of_a_long_history`).
+    pub(super) later: Vec<(NodeId, Record)>,
     /// Each replica's record at the cursor.
     pub(super) before: BTreeMap<NodeId, Record>,
     /// The replicas whose states of a register are votes.
@@ -152,8 +155,11 @@ impl KeyVersions {
                 && held.pins_missing_from(state).is_empty()
                 && state.pins_missing_from(held).is_empty()
         };
+        let holds_later = |node: NodeId| self.later.iter().any(|(other, held)| *other == node && holds(held));
         // A node that is not a replica yet may have logged the record as a hint, and removed it since.
-        let is_holder = |node: &&NodeId| replicas.contains(node) && self.of_replicas(&[**node]).any(holds);
+        let is_holder = |node: &&NodeId| {
+            replicas.contains(node) && (self.of_replicas(&[**node]).any(holds) || holds_later(**node))
+        };
         let has_majority = |set: &[NodeId]| set.iter().filter(is_holder).count() > set.len() / 2;
         has_majority(replicas) && (self.next_replicas == replicas || has_majority(&self.next_replicas))
     }
