@@ -35,6 +35,7 @@ pub mod invitation;
 mod key_file;
 pub mod latch;
 pub mod link;
+#[cfg(unix)]
 pub mod listener;
 pub mod meter;
 mod outbox;
