@@ -137,7 +137,7 @@ fn retry_that_only_an_old_record_recognises_is_undecided() {
         (Dot { actor: Actor(2), at: Timestamp(2) }, OperationId { started: WallTime(1), nonce: 1 });
     let retry = Change::Put(Put::new(PutKind::plain(Some("1".into())), dot, operation));
     let Applied::Changed { record: both, .. } = &Record::apply(&retry, Some(later)) else { panic!() };
-    assert_eq!(report(&[first; 3], &[(OWN, both), (B, both)]), "99000 ?");
+    assert_eq!(report(&[first; 3], &[(OWN, both), (B, both)]), "?");
 }
 
 #[test]

@@ -100,12 +100,12 @@ impl KeyVersions {
                 elsewhere.retain(|record| self.is_on_majority(record, replicas));
             }
             let mut states = self.merged(&news);
-            let is_undecided = states.last().is_some_and(|last| {
-                !self.is_on_majority(last, replicas)
-                    || self.has_write_missing_from(last, &news)
-                    || self.has_value_missing_from(last, replicas)
-            });
-            states.retain(|state| self.is_on_majority(state, replicas));
+            let is_held = |state: &Record| {
+                self.is_on_majority(state, replicas) && !self.has_value_missing_from(state, replicas)
+            };
+            let is_undecided =
+                states.last().is_some_and(|last| !is_held(last) || self.has_write_missing_from(last, &news));
+            states.retain(is_held);
             Report { states, is_undecided, in_flight }
         };
         // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
@@ -174,6 +174,7 @@ impl KeyVersions {
 
     /// Whether a replica has seen the same writes as `state`, but has kept a sibling that `state` has dropped. Old
     /// records in the logs can have a mark that identifies the sibling as a retry, after the replicas have evicted it.
+    /// Or only a minority may know of the attempt that a later write has replaced (`watch_of_a_replaced_retry`).
     fn has_value_missing_from(&self, state: &Record, replicas: &[NodeId]) -> bool {
         let mut complete = self.of_replicas(replicas).filter(|held| held.context() == state.context());
         complete.any(|held| held.siblings().len() > state.siblings().len())
