@@ -35,7 +35,7 @@ fn soak_finds_no_violation_and_would_find_a_loss() {
     assert!(faults.len() >= 3, "expected several kinds of fault: {faults:?}");
     assert_eq!(result["judged"].as_array().unwrap().len(), invariants::CHECKERS.len());
 
-    assert_every_checker_examined_something(&result);
+    assert!(has_every_checker_examined_something(&result), "{:#}", result["checked"]);
 
     // The saved history gives the same verdict, through both the library and the binary.
     let history = Evidence::load(dir.as_ref()).unwrap().history;
@@ -47,10 +47,10 @@ fn soak_finds_no_violation_and_would_find_a_loss() {
 }
 
 /// A checker that examined nothing has proved nothing.
-fn assert_every_checker_examined_something(result: &serde_json::Value) {
+fn has_every_checker_examined_something(result: &serde_json::Value) -> bool {
     let checked = result["checked"].as_object().unwrap();
     assert_eq!(checked.len(), invariants::CHECKERS.len());
-    assert!(checked.values().all(|count| count.as_u64().unwrap() > 0), "{checked:#?}");
+    checked.values().all(|count| count.as_u64().unwrap() > 0)
 }
 
 /// The checkers can only find violations in operations that the clients attempted.
@@ -188,19 +188,27 @@ fn interrupted_soak_still_checks_and_cleans_up() {
     assert!(lab().is_none(), "the temporary directory is gone");
 }
 
+/// Returns the directory and the result of the last soak. On a busy machine, a short soak can end before some clients
+/// have connected, so a longer one follows. None of them may find a violation.
+fn soak_until_every_checker_has_examined_something(place: &Place) -> (String, serde_json::Value) {
+    let flags = "soak --redis --seed 5 --nodes 3 --clients 2 --faults kill,cut,pause --json";
+    let mut checked = serde_json::Value::Null;
+    for seconds in ["10", "30", "90"] {
+        let dir = place.text(&format!("soak-{seconds}"));
+        let arguments = Vec::from_iter(flags.split(' ').chain(["--seconds", seconds, "--dir", &dir]));
+        let [_, result] = place.run(&arguments).ok().json_lines().try_into().unwrap();
+        if has_every_checker_examined_something(&result) {
+            return (dir, result);
+        }
+        checked = result["checked"].clone();
+    }
+    panic!("a checker examined nothing: {checked:#}");
+}
+
 #[test]
 fn every_feature_is_checked_and_a_lost_write_would_be_found() {
     let place = Place::new();
-    let dir = place.text("soak");
-    let flags =
-        "soak --redis --seed 5 --seconds 10 --nodes 3 --clients 2 --faults kill,cut,pause --json --dir";
-    let [_, result] = place
-        .run(&Vec::from_iter(flags.split(' ').chain([dir.as_str()])))
-        .ok()
-        .json_lines()
-        .try_into()
-        .unwrap();
-    assert_every_checker_examined_something(&result);
+    let (dir, result) = soak_until_every_checker_has_examined_something(&place);
     // The saved history is complete.
     let [again] = place.run(&["soak", "--json", "--judge", &dir]).ok().json_lines().try_into().unwrap();
     assert_eq!(
