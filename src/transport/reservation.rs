@@ -60,7 +60,7 @@ pub(super) fn is_reserved(listen: SocketAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream, UdpSocket};
+    use std::net::UdpSocket;
     use std::time::Duration;
 
     use super::*;
@@ -82,6 +82,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn reserved_tcp_port_refuses_connections_until_the_child_listens() {
+        use std::net::{TcpListener, TcpStream};
+
         let reserved = ReservedPort::tcp().unwrap();
         let other = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         assert!(other.bind(&reserved.address().into()).is_err());

@@ -20,12 +20,12 @@ export PATH=$tools/rust/bin:$PATH CARGO_TARGET_DIR=$tools/build ZIG_GLOBAL_CACHE
 export CARGO_PROFILE_DEV_DEBUG=false
 
 # Build scripts compile C (ring, mimalloc, Lua) even for a check. This writes a C compiler for a zig target, which drops
-# the Rust target name that the cc crate passes.
+# the names of targets and architectures that zig spells differently.
 c_compiler() {
     cat >"$tools/$1-cc" <<END
 #!/usr/bin/env bash
 arguments=()
-for argument; do [[ \$argument == --target=* ]] || arguments+=("\$argument"); done
+for argument; do [[ \$argument == --target=* || \$argument == -march=* ]] || arguments+=("\$argument"); done
 exec "$tools/python/ziglang/zig" cc -target $1 -fno-sanitize=all -I "$tools/include" "\${arguments[@]}"
 END
     chmod +x "$tools/$1-cc"
