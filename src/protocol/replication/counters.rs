@@ -63,11 +63,11 @@ impl Increment {
     /// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
     /// register on that replica, or this increment's partial sum has been deleted.
     fn on_replica_disagrees(&mut self, reply: Reply, env: &mut ReplicationEnv<'_>) -> Progress {
+        let is_gone = self.replicate.as_ref().is_some_and(|replicate| deletes_sum(&reply, replicate));
         let (Some(replicate), Some(record)) = (&mut self.replicate, reply.record) else {
             return Progress::Pending;
         };
         let (attempt, is_register) = (&self.attempt, record.is_register());
-        let is_gone = replicate.record.subtotal_of(self.dot.actor).is_some_and(|sum| record.is_dead(sum));
         if replicate.is_answered || !(is_gone || is_register) {
             return Progress::Pending;
         }
@@ -90,7 +90,10 @@ impl Operation for Increment {
         let result = match (&mut self.replicate, event) {
             (None, Event::Applied(applied)) => self.on_applied(applied, env),
             (None, event) => apply::wait(&event, &self.attempt, env),
-            (Some(_), Event::Fetched { from, reply }) if from != env.node.id => {
+            // If the local record has lost the sum, replicas would acknowledge it without the increment.
+            (Some(replicate), Event::Fetched { from, reply })
+                if from != env.node.id || deletes_sum(&reply, replicate) =>
+            {
                 Ok(self.on_replica_disagrees(reply, env))
             }
             (Some(replicate), event) => Ok(replicate.handle(event, &mut self.attempt, env)),
@@ -149,6 +152,12 @@ fn apply_once(
             Ok((dot, false))
         }
     }
+}
+
+/// Whether the reply shows that the partial sum of an unanswered increment has been deleted.
+fn deletes_sum(reply: &Reply, replicate: &Replicate) -> bool {
+    let sum = replicate.record.subtotal_of(replicate.dot.actor);
+    !replicate.is_answered && reply.record.as_ref().zip(sum).is_some_and(|(record, sum)| record.is_dead(sum))
 }
 
 /// Whether the record still has the partial sum that this increment was added to. If that sum has been

@@ -81,6 +81,21 @@ fn increment_of_a_counter_deleted_elsewhere_is_unknown_and_the_next_one_counts()
 }
 
 #[test]
+fn increment_is_unknown_if_its_partial_sum_is_gone_when_the_record_is_reread() {
+    let mut harness = Harness::new();
+    start_put(&mut harness, increment(5));
+    // Repair brings a deletion, and a GC round then makes the coordinator reread its record.
+    let deleted = overwritten(&harness.stored(), 9, None);
+    harness.records.insert(key(), deleted);
+    let state = GcState { raised: GcEpoch(1), ..GcState::default() };
+    harness.gc_epochs.became_durable(Slot::of_key(&key()), state);
+    harness.refused_by(B, PeerRefusal::Collected);
+    let mut out = harness.run_disk();
+    out.extend(harness.sync_disk());
+    assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
+}
+
+#[test]
 fn retry_is_unknown_once_its_partial_sum_is_deleted() {
     let mut harness = Harness::new();
     start_put(&mut harness, increment(5));
