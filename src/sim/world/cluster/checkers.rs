@@ -171,6 +171,25 @@ impl Checkers {
         }
     }
 
+    /// A second process of the node `id`, such as a zombie, responds to a client. It has its own `disk`.
+    pub(crate) fn duplicate_responded(
+        &mut self,
+        hosts: &Hosts,
+        (id, disk): (NodeId, &Disk),
+        answer: &Answer,
+    ) {
+        let Answer::Written(Written { outcome: Outcome::Committed, dot: Some(dot), acks, .. }) = answer
+        else {
+            return;
+        };
+        let Some(key) = self.observer.key_of_write(*dot) else { return };
+        let record_on = |node: &NodeId| {
+            let disk = if *node == id { disk } else { &hosts[hosts.index_of(*node)?].disk };
+            disk.peek(key).flatten()?.open(key).ok()
+        };
+        self.pins.responded(*dot, acks.iter().map(record_on));
+    }
+
     /// Checks that every node named in a response has the write on disk.
     fn check_named_nodes(&mut self, hosts: &Hosts, from: usize, now: Moment, written: &Written) {
         let Written { dot: Some(dot), acks, hinted, .. } = written else { return };

@@ -400,6 +400,11 @@ impl DuplicateProcess {
                     }
                 }
                 Output::Respond { id, answer, .. } => {
+                    cluster.checkers.duplicate_responded(
+                        &cluster.hosts,
+                        (self.process.node.id(), &self.disk),
+                        &answer,
+                    );
                     clients.trace_answer(cluster, self.original, id, &answer);
                     let event = Event::Answered { id, answer: Box::new(answer) };
                     cluster.queue.push_after(Duration::from_micros(500), event);
