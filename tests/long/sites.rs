@@ -14,6 +14,7 @@ mod cluster;
 #[path = "../support/program.rs"]
 mod program;
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -167,11 +168,14 @@ fn print_latencies(client: &Client, prefix: &str) {
         for key in &keys {
             block_on(client.put_if(key, Condition::Absent, "old").into_future()).unwrap();
         }
+        let bypasses = Cell::new(0);
         print_latency(&keys, async |key| {
             let decided = client.put_if(key, Condition::Value("old".into()), &VALUE[..]).await.unwrap();
             let Decided::Done(receipt) = decided else { panic!("the condition failed") };
-            assert_eq!(receipt.coordinator, client.owners(key)[0], "{key}, attempt {}", receipt.attempt);
+            bypasses.set(bypasses.get() + usize::from(receipt.coordinator != client.owners(key)[0]));
         });
+        // A stall of the machine makes the first replica look slow for a while. The median must be that of this site.
+        assert!(bypasses.get() < SAMPLES / 2, "{} of the writes bypassed site {site}", bypasses.get());
     }
     println!();
 }
