@@ -39,6 +39,7 @@ pub fn show_level(level: Level) -> String {
         Level::Majority => "majority".to_owned(),
         Level::All => "all".to_owned(),
         Level::Count(count) => count.to_string(),
+        Level::CountAndMajority(count) => format!("{count} and a majority"),
     }
 }
 

@@ -22,7 +22,7 @@ use crate::write::send::send;
 pub(crate) async fn run(cluster: &Arc<Cluster>, queues: &Arc<Queues>, plan: Plan) -> WriteResult {
     let (started, time) = (cluster.now(), cluster.time());
     let (value, expiry) = (plan.mutation.value().cloned(), plan.expiry);
-    let w = plan.w.at_least_majority(cluster.view().replicas_of(&plan.key).len());
+    let w = plan.w.at_least_majority();
     let amount = if let Mutation::Increment { by } = plan.mutation { Some(by) } else { None };
     // A repetition needs its own mark, so it cannot share a batch.
     if plan.repeats.is_some() && amount.is_none() {

@@ -248,7 +248,6 @@ impl DeletePrefix {
         keys: &[Bytes],
         done: &mut PrefixDeletion,
     ) -> Result<usize, DeletePrefixError> {
-        let cluster = &self.client.cluster;
         let mut leases = Vec::new();
         let read =
             future::or(async { Some(self.read_keys(keys, &mut leases).await) }, self.until(self.ends_at))
@@ -257,7 +256,7 @@ impl DeletePrefix {
         let (plain, mut rest) =
             read.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
 
-        let w = self.w.at_least_majority(cluster.view().replicas_of(&keys[0]).len());
+        let w = self.w.at_least_majority();
         let writes =
             plain.chunks(BULK_KEYS).map(|entries| self.client.write_in_bulk(entries, w, self.time_left()));
         let written = self.client.batch(Vec::from_iter(writes)).await;

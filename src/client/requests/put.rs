@@ -292,8 +292,7 @@ impl Put {
             }
             // The caller of a delete expects that later reads find nothing.
             (Mutation::Delete { .. }, Replaces::Current) => {
-                (plan.w, plan.sloppy) =
-                    (plan.w.at_least_majority(cluster.view().replicas_of(&plan.key).len()), false);
+                (plan.w, plan.sloppy) = (plan.w.at_least_majority(), false);
             }
             (Mutation::Increment { .. }, _) | (_, Replaces::Current) => {}
             (_, Replaces::Seen) => return send(&cluster, plan).await,

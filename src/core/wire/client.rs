@@ -48,6 +48,8 @@ pub enum Level {
     All,
     /// A fixed number of replicas. A node refuses more than the key has.
     Count(u8),
+    /// Like `Count`, but at least a majority. A delete without a context raises a `Count` to this level.
+    CountAndMajority(u8),
 }
 
 impl Level {
@@ -60,17 +62,20 @@ impl Level {
             Level::All => replicas,
             // While the number of replicas changes, the smaller set of a joint quorum may have too few.
             Level::Count(count) => usize::from(count).clamp(1, replicas.max(1)),
+            Level::CountAndMajority(count) => {
+                Level::Count(count).of(replicas).max(Level::Majority.of(replicas))
+            }
         }
     }
 
-    /// This level, or a majority if that is more.
+    /// This level, or a majority if that is more. The coordinator decides which, because the client may not know that
+    /// the number of replicas has changed.
     #[doc(hidden)]
     #[must_use]
-    pub fn at_least_majority(self, replicas: usize) -> Level {
+    pub fn at_least_majority(self) -> Level {
         match self {
-            // A number remains a number, so that a node refuses it if the key has fewer replicas than the caller knows.
-            Level::Count(count @ 2..) => Level::Count(count.max(Level::Majority.of(replicas) as u8)),
-            Level::All => self,
+            Level::Count(count @ 2..) => Level::CountAndMajority(count),
+            Level::All | Level::CountAndMajority(_) => self,
             Level::One | Level::Majority | Level::Count(_) => Level::Majority,
         }
     }

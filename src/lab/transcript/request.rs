@@ -106,7 +106,7 @@ impl Translator {
             Level::Majority => None,
             Level::One => Some(format!("{name}=one")),
             Level::All => Some(format!("{name}=all")),
-            Level::Count(count) => Some(format!("{name}={count}")),
+            Level::Count(count) | Level::CountAndMajority(count) => Some(format!("{name}={count}")),
         }));
         let spans = [("ttl", ttl), ("deadline", deadline)];
         words.extend(

@@ -196,7 +196,7 @@ impl Query {
 
 /// Refuses a consistency level that the slot has too few replicas for.
 pub(super) fn check_level(level: Level, slot: &SlotView<'_>) -> Result<(), Problem> {
-    let Level::Count(count) = level else { return Ok(()) };
+    let (Level::Count(count) | Level::CountAndMajority(count)) = level else { return Ok(()) };
     let replicas = slot.quorum_sets().map(<[NodeId]>::len).max().unwrap_or(0);
     if usize::from(count) <= replicas {
         return Ok(());

@@ -55,6 +55,12 @@ fn replica_that_declined_can_still_agree() {
 }
 
 #[test]
+fn raised_level_keeps_its_number_and_is_a_majority_of_any_replicas() {
+    let raised = Level::Count(3).at_least_majority();
+    assert_eq!([3, 4, 5, 6, 7].map(|replicas| raised.of(replicas)), [3, 3, 3, 4, 4]);
+}
+
+#[test]
 fn consistency_levels_are_clamped_to_the_number_of_replicas() {
     assert_eq!([1, 2, 3, 4, 5].map(|n| Level::Majority.of(n)), [1, 2, 2, 3, 3]);
     assert_eq!(
