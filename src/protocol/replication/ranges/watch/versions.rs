@@ -172,9 +172,10 @@ impl KeyVersions {
         lineages.any(|lineage| matches!(lineage, Lineage::Plain(live) if !state.context().dominates(&live)))
     }
 
-    /// Whether a replica has seen the same writes as `state`, but has kept a sibling that `state` has dropped. Old
-    /// records in the logs can have a mark that identifies the sibling as a retry, after the replicas have evicted it.
-    /// Or only a minority may know of the attempt that a later write has replaced (`watch_of_a_replaced_retry`).
+    /// Whether a replica has seen the same writes as `state`, but has kept a sibling that `state` has dropped.
+    ///
+    /// `state` drops a sibling if any merged record shows it to be a retry. A replica may lack that evidence: it has evicted
+    /// the mark, or the mark has reached only a minority (`watch_of_a_replaced_retry`).
     fn has_value_missing_from(&self, state: &Record, replicas: &[NodeId]) -> bool {
         let mut complete = self.of_replicas(replicas).filter(|held| held.context() == state.context());
         complete.any(|held| held.siblings().len() > state.siblings().len())
