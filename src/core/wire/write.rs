@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::client::Level;
 use crate::causality::{Condition, ContextToken, Expected, Guard, Item, MapTarget, OperationId};
 use crate::codec::SharedBytes;
+use crate::config::CLOCK_SKEW_MAX;
 use crate::time::WallTime;
 
 /// One attempt to change a key.
@@ -74,12 +75,18 @@ impl Write {
 
     /// When the written value expires. The TTL counts from the start of the operation, so that all attempts
     /// get the same expiry time.
+    ///
+    /// A TTL of zero ran out before the operation started, perhaps long before. The value must then have expired on every
+    /// node, even if the client's estimate of node time is ahead and the node's clock is behind (`ttl_ends_before_the_write`).
     #[must_use]
     pub fn expires(&self) -> Option<WallTime> {
         match &self.mutation {
             mutation if mutation.value().is_none() => None,
             Mutation::Replace(replace) => replace.expires,
-            mutation => mutation.ttl().map(|ttl| self.operation.started.plus(ttl)),
+            mutation => Some(match mutation.ttl()? {
+                Duration::ZERO => self.operation.started.minus(2 * CLOCK_SKEW_MAX),
+                ttl => self.operation.started.plus(ttl),
+            }),
         }
     }
 }
