@@ -15,6 +15,7 @@
 //! other links.
 
 mod acceptor;
+mod acks;
 mod greeting;
 mod link_limit;
 mod quiet;
@@ -57,10 +58,6 @@ const MTU_MAX: u16 = 6_500;
 /// dialled just before it starts listening. Nodes are usually close together; on a longer path, the cost is
 /// one needless retransmission.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-
-/// The longest that an acknowledgement may be delayed. A sender waits this much longer than the round-trip
-/// time before it retransmits the last packet of a burst, so QUIC's default of 25 ms would slow recovery.
-const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// How much unread data one stream buffers. A link between nodes has two streams with separate windows, so
 /// that unread data on one does not block the other.
@@ -154,8 +151,7 @@ impl EndpointOptions {
         let mut transport = TransportConfig::default();
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(MTU_MAX);
-        let mut acks = quinn::AckFrequencyConfig::default();
-        acks.max_ack_delay(Some(ACK_DELAY_MAX));
+        acks::configure(&mut transport);
         let streams = match side {
             LinkSide::Dialler => 0_u32,
             LinkSide::Acceptor => 1,
@@ -177,7 +173,6 @@ impl EndpointOptions {
             .send_window(SEND_WINDOW_BYTES)
             .datagram_receive_buffer_size(None)
             .initial_rtt(INITIAL_RTT)
-            .ack_frequency_config(Some(acks))
             .mtu_discovery_config(Some(mtu))
             .max_idle_timeout(Some(IdleTimeout::from(quic_millis(self.idle_timeout))))
             .keep_alive_interval(keep_alive);
