@@ -109,16 +109,19 @@ pub(crate) struct Joined {
 }
 
 impl OpenVectors {
-    /// Adds a key to a vector that `suits` it and has room, or else to the one that `create` returns.
+    /// Adds a key to a vector that `suits` it and has room, or else to the one that `create` returns. `reads` is the
+    /// number of keys that the client is reading.
     pub(crate) fn join(
         &self,
         key: &Bytes,
         deadline: Moment,
+        reads: usize,
         suits: impl Fn(&Vector) -> bool,
         create: impl FnOnce() -> Option<Arc<Vector>>,
     ) -> Option<Joined> {
         let bytes = key.len() + self.value_bytes.load(Ordering::Relaxed);
-        let has_room = |open: &Open| open.keys.len() < KEYS_MAX && open.bytes + bytes <= VECTOR_BYTES;
+        let bytes_max = vector_bytes_max(bytes, reads);
+        let has_room = |open: &Open| open.keys.len() < KEYS_MAX && open.bytes + bytes <= bytes_max;
         let mut all = lock(&self.open);
         let found =
             all.iter().enumerate().filter(|(_, open)| has_room(open)).find_map(|(index, open)| {
@@ -151,5 +154,28 @@ impl OpenVectors {
         // One huge value must not keep vectors short for long. A lost update does no harm.
         let average = (7 * self.value_bytes.load(Ordering::Relaxed) + bytes.min(2 * VECTOR_BYTES)) / 8;
         self.value_bytes.store(average, Ordering::Relaxed);
+    }
+}
+
+/// The size limit of a vector, while the client has this many reads of `bytes` each. The limit stretches by up to a half
+/// if that saves a short last vector, whose messages would cost almost as much as those of a full one.
+fn vector_bytes_max(bytes: usize, reads: usize) -> usize {
+    let keys = (VECTOR_BYTES / bytes.max(1)).max(1);
+    let vectors = ((reads + keys / 2) / keys).max(1);
+    VECTOR_BYTES.max(reads.div_ceil(vectors) * bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vectors_stretch_to_save_a_short_last_one() {
+        let keys_max = |bytes, reads| vector_bytes_max(bytes, reads) / bytes;
+        assert_eq!(
+            [1, 32, 40, 47, 48, 70, 1_000].map(|reads| keys_max(1_024, reads)),
+            [32, 32, 40, 47, 32, 35, 33]
+        );
+        assert_eq!([20_000, 1 << 20].map(|bytes| keys_max(bytes, 64)), [1, 1]);
     }
 }

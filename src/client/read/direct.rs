@@ -41,7 +41,8 @@ impl DirectGet {
     ) -> Option<DirectGet> {
         // In a write-heavy workload, send reads to the coordinator that gets the writes, which keeps the batches
         // large; see `Preference::Together`.
-        if cluster.write_throttle.running() > cluster.read_throttle.running() {
+        let reads = cluster.read_throttle.running();
+        if cluster.write_throttle.running() > reads {
             return None;
         }
         let view = cluster.view();
@@ -59,7 +60,7 @@ impl DirectGet {
             let (replicas, late_after) = choose_replicas(cluster, key, majority)?;
             Some(Vector::new(replicas, atomic, late_after))
         };
-        let Joined { vector, place, is_full } = cluster.vectors.join(key, deadline, suits, create)?;
+        let Joined { vector, place, is_full } = cluster.vectors.join(key, deadline, reads, suits, create)?;
         let get = DirectGet { vector, place, deadline, is_repeated: false };
         if is_full {
             // Routing must see this load before it chooses the replicas of the next vector.
