@@ -86,4 +86,25 @@ impl Expiry {
             Expiry::At(time) => time,
         }
     }
+
+    /// The TTL to send at `now`. It counts from the start of the operation, which for a repetition is in the past, and for
+    /// an idempotency key may be in the future. It is zero only if the value has expired.
+    pub(crate) fn ttl(self, started: WallTime, now: WallTime) -> Duration {
+        let expires = self.time(now);
+        Duration::from_millis(expires.0.saturating_sub(started.0).max(u64::from(expires > now)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ttl_is_zero_only_if_the_value_has_expired() {
+        let ttl = |expires, started| Expiry::At(WallTime(expires)).ttl(WallTime(started), WallTime(100));
+        assert_eq!(
+            [ttl(130, 100), ttl(130, 90), ttl(130, 140), ttl(80, 100)],
+            [30, 40, 1, 0].map(Duration::from_millis)
+        );
+    }
 }

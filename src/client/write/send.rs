@@ -72,10 +72,7 @@ pub(crate) async fn send(cluster: &Arc<Cluster>, mut plan: Plan) -> WriteResult 
 fn write_of(plan: &Plan, cluster: &Cluster) -> Write {
     let (now, in_session) = (cluster.time().at(cluster.now()), plan.mutation.as_replace().is_some());
     let operation = plan.repeats.unwrap_or_else(|| cluster.next_operation(in_session, now));
-    // A TTL counts from the start of the operation, which for a repetition is in the past.
-    let ttl = plan
-        .expiry
-        .map(|expiry| Duration::from_millis(expiry.time(now).0.saturating_sub(operation.started.0)));
+    let ttl = plan.expiry.map(|expiry| expiry.ttl(operation.started, now));
     Write {
         key: plan.key.clone(),
         mutation: plan.mutation.clone().with_ttl(ttl),
