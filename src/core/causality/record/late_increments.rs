@@ -21,8 +21,8 @@ use crate::time::WallTime;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LateIncrements {
-    /// The latest known version of each partial sum, sorted by dot. No sum is ever removed: a late plain delete
-    /// cannot join the register's history, and a state that no longer counts might not be chosen.
+    /// The latest known version of each partial sum, sorted by dot. No sum is removed until GC closes the register: a late
+    /// plain delete cannot join the register's history, and a state that no longer counts might not be chosen.
     pub(super) sums: Vec<(Dot, PartialSum)>,
     /// Part of the Paxos state. `None` once the value has been overwritten or deleted, or is not a number.
     pub(super) counting: Option<Counting>,
@@ -88,6 +88,13 @@ impl Parts {
         if !sums.is_empty() {
             self.late.get_or_insert_default().merge(sums);
         }
+    }
+
+    /// Removes the sums of a register that GC has closed. Its last state included all of them.
+    pub(super) fn forget_late_sums(&mut self) {
+        let counting = self.late.take().and_then(|late| late.counting);
+        let counting = counting.map(|counting| Counting { included: 0, ..counting });
+        self.late = counting.is_some().then(|| Box::new(LateIncrements { sums: Vec::new(), counting }));
     }
 
     /// Called on the plain values from which a register's first state is built.

@@ -317,10 +317,16 @@ impl Record {
             self.merge(&other.plain_part());
         } else {
             let (newer, older) = if state_of(self) < accepted { (other, &before) } else { (&before, other) };
-            let is_void = older.accepted().is_some() && state_of(older).is_none();
-            let sums = if is_void { Vec::new() } else { older.parts.open_sums() };
+            // A state that has missed the closing is void, or was built on a void one. Its sums belong to the closed
+            // register, and a new first state would count them again.
+            let has_void_sums = |record: &Record| record.accepted().is_some() && record.closed() < closed;
+            let sums = if has_void_sums(older) { Vec::new() } else { older.parts.open_sums() };
             self.parts = Arc::clone(&newer.parts);
-            Arc::make_mut(&mut self.parts).merge_late_sums(&sums);
+            let parts = Arc::make_mut(&mut self.parts);
+            if has_void_sums(newer) {
+                parts.forget_late_sums();
+            }
+            parts.merge_late_sums(&sums);
         }
         let parts = Arc::make_mut(&mut self.parts);
         parts.register = promised.map(|promised| Register { promised, accepted, closed });

@@ -318,6 +318,21 @@ fn delete_discards_late_increments_only_if_it_finds_a_value() {
     assert!(!keeps_counting(&register(None), Guard::Condition(Condition::Version(7))));
 }
 
+#[test]
+fn sums_of_a_closed_register_do_not_join_its_next_first_state() {
+    let counter = after(&absent(), Put { kind: PutKind::Increment(2), base: None, ..put(&[], dot_a(1), "") });
+    let delete = ConditionalWrite { value: None, ..write(Condition::Value("2".into()), "", 1) };
+    let (deleted, _) = decide(&counter, 7, &delete);
+    let mut closed = deleted.clone();
+    std::sync::Arc::make_mut(&mut closed.parts).close_register(GcEpoch(1));
+    let (unaware, _) = decide(&deleted, 8, &write(Condition::Absent, "10", 2));
+    let (restarted, _) = decide(&closed, 9, &write(Condition::Absent, "20", 3));
+    for other in [unaware.merged(&closed), closed.merged(&unaware), unaware] {
+        assert_eq!(restarted.merged(&other), restarted);
+        assert_eq!(other.merged(&restarted), restarted);
+    }
+}
+
 /// Directories up to format 11 hold such registers.
 #[test]
 fn register_that_never_started_counting_does_not_count_its_sums_twice() {
