@@ -204,10 +204,10 @@ impl Clients {
                             Some(condition) => Mutation::conditional(value, condition.clone()),
                             None => Mutation::plain(value, sent.as_ref().map(|held| held.token.clone())),
                         };
-                        let (mutation, w, sloppy) = (mutation.with_ttl(ttl), *w, *sloppy);
+                        let (w, sloppy) = (*w, *sloppy);
                         match client_request.reads_first {
-                            true => TargetOperation::Set { key, mutation, w, sloppy },
-                            false => TargetOperation::Write { key, mutation, w, sloppy },
+                            true => TargetOperation::Set { key, mutation, ttl, w, sloppy },
+                            false => TargetOperation::Write { key, mutation, ttl, w, sloppy },
                         }
                     }
                 }
@@ -217,15 +217,14 @@ impl Clients {
                 if let Some(source) = context {
                     edit = edit.with_context(self.held(None, source, key_name).map(|held| held.token));
                 }
-                let mutation = Mutation::from(edit).with_ttl(*ttl);
-                TargetOperation::Write { key, mutation, w: *w, sloppy: *sloppy }
+                TargetOperation::Write { key, mutation: edit.into(), ttl: *ttl, w: *w, sloppy: *sloppy }
             }
             ClientOperation::Atomic { updates, .. } => {
                 TargetOperation::AtomicUpdates { key, updates: updates.clone() }
             }
             ClientOperation::Increment { number, w, sloppy, .. } => {
                 let mutation = Mutation::Increment { by: *number };
-                TargetOperation::Write { key, mutation, w: *w, sloppy: *sloppy }
+                TargetOperation::Write { key, mutation, ttl: None, w: *w, sloppy: *sloppy }
             }
             ClientOperation::Get { r, atomic, from, beside, .. } => {
                 let action = Action::Read { r: *r, atomic: atomic.unwrap_or(self.history.is_majority(*r)) };

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use starling_client::{AskError, AtomicKey, Client, Put, ReadError, WriteError};
 use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
-use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Mutation, Outcome, Problem, Written};
+use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome, Problem, Written};
 
 use super::explain::read_replicas;
 use super::script::{AtomicChange, AtomicUpdates, Repeat};
@@ -24,14 +25,15 @@ impl Requests {
             let write = if sloppy { write.sloppy() } else { write };
             self.write(client, write.w(w).deadline(deadline), request.repeat).await
         };
-        let write =
-            |key, mutation: Mutation| mutation.ttl().into_iter().fold(client.write(key, mutation), Put::ttl);
+        let write = |key, mutation, ttl: Option<Duration>| {
+            ttl.into_iter().fold(client.write(key, mutation), Put::ttl)
+        };
         match request.operation {
-            TargetOperation::Write { key, mutation, w, sloppy } => {
-                send(write(key, mutation), w, sloppy).await
+            TargetOperation::Write { key, mutation, ttl, w, sloppy } => {
+                send(write(key, mutation, ttl), w, sloppy).await
             }
-            TargetOperation::Set { key, mutation, w, sloppy } => {
-                send(write(key, mutation).replacing_current(), w, sloppy).await
+            TargetOperation::Set { key, mutation, ttl, w, sloppy } => {
+                send(write(key, mutation, ttl).replacing_current(), w, sloppy).await
             }
             TargetOperation::AtomicUpdates { key, updates } => {
                 self.update(client, &client.atomic(key).deadline(deadline), updates).await

@@ -45,12 +45,13 @@ pub enum TargetOperation {
     Write {
         key: Bytes,
         mutation: Mutation,
+        ttl: Option<Duration>,
         w: Level,
         /// Whether hints count towards `w`.
         sloppy: bool,
     },
     /// A put that replaces whatever the key holds.
-    Set { key: Bytes, mutation: Mutation, w: Level, sloppy: bool },
+    Set { key: Bytes, mutation: Mutation, ttl: Option<Duration>, w: Level, sloppy: bool },
     /// The response is that of the last update, or of the first that fails.
     AtomicUpdates { key: Bytes, updates: AtomicUpdates },
     /// A bulk insert of one key.

@@ -52,7 +52,7 @@ impl Client {
         condition: Condition,
         value: impl Into<Bytes>,
     ) -> ConditionalPut {
-        let mutation = Mutation::PutIf { condition, value: value.into(), ttl: None };
+        let mutation = Mutation::PutIf { condition, value: value.into(), expires: None };
         ConditionalPut(self.write(bytes_of(key), mutation))
     }
 

@@ -64,7 +64,7 @@ impl Client {
     /// ```
     pub fn put_with(&self, seen: &Context, value: impl Into<Bytes>) -> Put {
         let token = seen.token().cloned();
-        self.write(seen.key().clone(), Mutation::Put { value: value.into(), context: token, ttl: None })
+        self.write(seen.key().clone(), Mutation::Put { value: value.into(), context: token, expires: None })
     }
 
     /// Writes a value without reading the key first.
@@ -73,7 +73,7 @@ impl Client {
     /// for keys that are written only once, and [`set`](Client::set) or [`update`](Client::update) otherwise.
     /// Counters, maps and [registers](Client::put_if) that have a value refuse it.
     pub fn put_blind(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
-        self.write(bytes_of(key), Mutation::Put { value: value.into(), context: None, ttl: None })
+        self.write(bytes_of(key), Mutation::Put { value: value.into(), context: None, expires: None })
     }
 
     /// Deletes a key: reads it from a majority, and deletes the values that this read finds. A concurrent write
@@ -162,7 +162,7 @@ impl Put {
     ///
     /// Readers may disagree about the exact moment of expiry by as much as the clock skew between nodes.
     pub fn ttl(mut self, ttl: Duration) -> Put {
-        self.plan.expiry = Some(Expiry::After(ttl));
+        self.plan.expiry = Some(Expiry::After { ttl, spent: Duration::ZERO });
         self
     }
 

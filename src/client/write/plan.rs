@@ -16,7 +16,7 @@ use crate::options::CommonOptions;
 #[derive(Clone)]
 pub(crate) struct Plan {
     pub(crate) key: Bytes,
-    /// Its TTL is filled in from `expiry` when an operation starts.
+    /// Its expiry time is filled in from `expiry` when an operation starts.
     pub(crate) mutation: Mutation,
     pub(crate) expiry: Option<Expiry>,
     pub(crate) w: Level,
@@ -57,8 +57,8 @@ impl Plan {
     /// Subtracts the time that an earlier step has taken from the deadline and the TTL.
     pub(crate) fn must_end_by(&mut self, until: Moment, cluster: &Cluster) {
         let left = until.since(cluster.now());
-        if let Some(Expiry::After(ttl)) = &mut self.expiry {
-            *ttl = ttl.saturating_sub(self.options.deadline.saturating_sub(left));
+        if let Some(Expiry::After { spent, .. }) = &mut self.expiry {
+            *spent += self.options.deadline.saturating_sub(left);
         }
         self.options.deadline = left;
     }
@@ -67,8 +67,11 @@ impl Plan {
 /// When the value of a put expires.
 #[derive(Clone, Copy, Serialize)]
 pub(crate) enum Expiry {
-    /// Relative to the start of the write.
-    After(Duration),
+    /// Relative to the call. Earlier steps of the write have `spent` some time since, perhaps more than the TTL.
+    After {
+        ttl: Duration,
+        spent: Duration,
+    },
     At(WallTime),
 }
 
@@ -79,32 +82,11 @@ impl Expiry {
         )
     }
 
-    /// The expiry time of a write that starts at node time `now`.
+    /// The expiry time for a step that starts at node time `now`.
     pub(crate) fn time(self, now: WallTime) -> WallTime {
         match self {
-            Expiry::After(ttl) => now.plus(ttl),
+            Expiry::After { ttl, spent } => now.minus(spent).plus(ttl),
             Expiry::At(time) => time,
         }
-    }
-
-    /// The TTL to send at `now`. It counts from the start of the operation, which for a repetition is in the past, and for
-    /// an idempotency key may be in the future. It is zero only if the value has expired.
-    pub(crate) fn ttl(self, started: WallTime, now: WallTime) -> Duration {
-        let expires = self.time(now);
-        Duration::from_millis(expires.0.saturating_sub(started.0).max(u64::from(expires > now)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ttl_is_zero_only_if_the_value_has_expired() {
-        let ttl = |expires, started| Expiry::At(WallTime(expires)).ttl(WallTime(started), WallTime(100));
-        assert_eq!(
-            [ttl(130, 100), ttl(130, 90), ttl(130, 140), ttl(80, 100)],
-            [30, 40, 1, 0].map(Duration::from_millis)
-        );
     }
 }

@@ -72,10 +72,9 @@ pub(crate) async fn send(cluster: &Arc<Cluster>, mut plan: Plan) -> WriteResult 
 fn write_of(plan: &Plan, cluster: &Cluster) -> Write {
     let (now, in_session) = (cluster.time().at(cluster.now()), plan.mutation.as_replace().is_some());
     let operation = plan.repeats.unwrap_or_else(|| cluster.next_operation(in_session, now));
-    let ttl = plan.expiry.map(|expiry| expiry.ttl(operation.started, now));
     Write {
         key: plan.key.clone(),
-        mutation: plan.mutation.clone().with_ttl(ttl),
+        mutation: plan.mutation.clone().expiring(plan.expiry.map(|expiry| expiry.time(now))),
         operation,
         is_keyed: plan.is_keyed,
         attempt: 1 + u32::from(plan.repeats.is_some()),

@@ -42,7 +42,7 @@ const CLUSTER: ClusterId = ClusterId(0xc1);
 const DOT: Dot = Dot { actor: Actor(0xd1), at: Timestamp(0xd2) };
 const OPERATION: OperationId = OperationId { started: WallTime(0xe1), nonce: 0xe2 };
 const PROGRESS: LogProgress = LogProgress { nonce: 0xf1, position: Lsn(0xf2) };
-const TTL: Option<Duration> = Some(Duration::from_secs(60));
+const EXPIRES: Option<WallTime> = Some(WallTime(60_000));
 const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7400);
 
 fn key() -> Bytes {
@@ -76,8 +76,8 @@ fn write(mutation: Mutation) -> Request {
 }
 
 fn writes() -> Vec<(&'static str, Request)> {
-    let put = |context| Mutation::Put { value: "value".into(), context, ttl: None };
-    let put_if = |condition, ttl| Mutation::PutIf { condition, value: "value".into(), ttl };
+    let put = |context| Mutation::Put { value: "value".into(), context, expires: None };
+    let put_if = |condition, expires| Mutation::PutIf { condition, value: "value".into(), expires };
     let delete = |context| Mutation::Delete { context };
     let overwrite = Replace::overwrite(Some("value".into()), Some(WallTime(9)));
     let (expected, reserve) = (Expected::Revision(revision()), Duration::from_millis(16));
@@ -89,18 +89,18 @@ fn writes() -> Vec<(&'static str, Request)> {
     vec![
         ("put", write(put(context()))),
         ("blind-put", write(put(None))),
-        ("put-with-ttl", write(put(context()).with_ttl(TTL))),
-        ("put-with-ttl-and-time", timed(put(context()).with_ttl(TTL))),
+        ("put-with-ttl", write(put(context()).expiring(EXPIRES))),
+        ("put-with-ttl-and-time", timed(put(context()).expiring(EXPIRES))),
         ("overwrite-with-time", timed(Mutation::Replace(overwrite.clone()))),
         ("delete", write(delete(context()))),
         ("blind-delete", write(delete(None))),
         ("increment", write(Mutation::Increment { by: -7 })),
         ("put-if-absent", write(put_if(Condition::Absent, None))),
-        ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), TTL))),
+        ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), EXPIRES))),
         ("delete-if-version", write(Mutation::DeleteIf { condition: Condition::Version(9) })),
         (
             "map-put",
-            timed(Mutation::from(MapEdit::field("field".into(), Some("value".into()))).with_ttl(TTL)),
+            timed(Mutation::from(MapEdit::field("field".into(), Some("value".into()))).expiring(EXPIRES)),
         ),
         ("map-remove", write(MapEdit::field("field".into(), None).with_context(context()).into())),
         ("map-load", write(MapEdit::whole(vec![item], context()).into())),

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::client::Level;
 use crate::causality::{Condition, ContextToken, Expected, Guard, Item, MapTarget, OperationId};
 use crate::codec::SharedBytes;
-use crate::config::CLOCK_SKEW_MAX;
 use crate::time::WallTime;
 
 /// One attempt to change a key.
@@ -73,25 +72,21 @@ impl Write {
         self.expires().is_some() || self.mutation.as_replace().is_some_and(deletes)
     }
 
-    /// When the written value expires. The TTL counts from the start of the operation, so that all attempts
-    /// get the same expiry time.
-    ///
-    /// A TTL of zero ran out before the operation started, perhaps long before. The value must then have expired on every
-    /// node, even if the client's estimate of node time is ahead and the node's clock is behind (`ttl_ends_before_the_write`).
+    /// When the written value expires, in node time.
     #[must_use]
     pub fn expires(&self) -> Option<WallTime> {
         match &self.mutation {
             mutation if mutation.value().is_none() => None,
+            Mutation::Put { expires, .. } | Mutation::PutIf { expires, .. } => *expires,
             Mutation::Replace(replace) => replace.expires,
-            mutation => Some(match mutation.ttl()? {
-                Duration::ZERO => self.operation.started.minus(2 * CLOCK_SKEW_MAX),
-                ttl => self.operation.started.plus(ttl),
-            }),
+            Mutation::Map(edit) => edit.expires,
+            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
         }
     }
 }
 
-/// The change that a write makes. A `context` is the causal context from a previous read.
+/// The change that a write makes. A `context` is the causal context from a previous read, and `expires` is
+/// in node time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
     /// Replaces the values that the context covers. Without a context, the put is *blind* and adds a sibling.
@@ -99,7 +94,7 @@ pub enum Mutation {
         #[serde(deserialize_with = "SharedBytes::required")]
         value: Bytes,
         context: Option<ContextToken>,
-        ttl: Option<Duration>,
+        expires: Option<WallTime>,
     },
     /// Deletes the values that the context covers. Without a context it deletes nothing, so to delete a whole
     /// key, the client reads one first.
@@ -111,7 +106,7 @@ pub enum Mutation {
         condition: Condition,
         #[serde(deserialize_with = "SharedBytes::required")]
         value: Bytes,
-        ttl: Option<Duration>,
+        expires: Option<WallTime>,
     },
     /// Compare-and-delete.
     DeleteIf { condition: Condition },
@@ -132,7 +127,7 @@ pub struct MapEdit {
     /// Whether the context is the application's, so that the edit must wait for everything that it covers.
     /// Otherwise the client library reads the context before the first attempt.
     pub is_exact: bool,
-    pub ttl: Option<Duration>,
+    pub expires: Option<WallTime>,
 }
 
 impl MapEdit {
@@ -140,7 +135,7 @@ impl MapEdit {
     #[must_use]
     pub fn field(name: Bytes, value: Option<Bytes>) -> MapEdit {
         let target = MapTarget::Field(name);
-        MapEdit { target, value, context: None, is_exact: false, ttl: None }
+        MapEdit { target, value, context: None, is_exact: false, expires: None }
     }
 
     /// Replaces all values that `context` covers with `items`.
@@ -229,7 +224,7 @@ impl Mutation {
     #[must_use]
     pub fn plain(value: Option<Bytes>, context: Option<ContextToken>) -> Mutation {
         match value {
-            Some(value) => Mutation::Put { value, context, ttl: None },
+            Some(value) => Mutation::Put { value, context, expires: None },
             None => Mutation::Delete { context },
         }
     }
@@ -238,17 +233,17 @@ impl Mutation {
     #[must_use]
     pub fn conditional(value: Option<Bytes>, condition: Condition) -> Mutation {
         match value {
-            Some(value) => Mutation::PutIf { condition, value, ttl: None },
+            Some(value) => Mutation::PutIf { condition, value, expires: None },
             None => Mutation::DeleteIf { condition },
         }
     }
 
-    /// Sets the value's time to live. Affects only puts.
+    /// Sets when the value expires. Affects only puts.
     #[must_use]
-    pub fn with_ttl(mut self, new_ttl: Option<Duration>) -> Mutation {
+    pub fn expiring(mut self, time: Option<WallTime>) -> Mutation {
         match &mut self {
-            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl = new_ttl,
-            Mutation::Map(edit) => edit.ttl = new_ttl.filter(|_| edit.value.is_some()),
+            Mutation::Put { expires, .. } | Mutation::PutIf { expires, .. } => *expires = time,
+            Mutation::Map(edit) => edit.expires = time.filter(|_| edit.value.is_some()),
             Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
@@ -290,18 +285,6 @@ impl Mutation {
             | Mutation::PutIf { .. }
             | Mutation::DeleteIf { .. }
             | Mutation::Replace(_) => {}
-        }
-    }
-
-    #[must_use]
-    pub fn ttl(&self) -> Option<Duration> {
-        match self {
-            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl,
-            Mutation::Map(edit) => edit.ttl,
-            Mutation::Delete { .. }
-            | Mutation::Increment { .. }
-            | Mutation::DeleteIf { .. }
-            | Mutation::Replace(_) => None,
         }
     }
 

@@ -206,7 +206,11 @@ impl Preconditions {
                 &[Service::Read, Service::Stored, Service::StoredLater]
             }
             // A coordinator that has lost time would let the value expire early.
-            (Request::Write(write), _) if write.mutation.ttl().is_some() => &[Service::Stored],
+            (Request::Write(write), _)
+                if write.expires().is_some() && write.mutation.as_replace().is_none() =>
+            {
+                &[Service::Stored]
+            }
             _ => &[Service::Stored, Service::StoredLater],
         };
         let nodes = self.nodes_since(node, key, since, services);

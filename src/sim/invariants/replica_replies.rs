@@ -3,11 +3,9 @@
 //! A wrong reply harms a client only if the other replicas do not make up for it. This checker looks at each reply.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{Change, OperationId, Record};
-use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
@@ -58,10 +56,7 @@ impl ReplicaReplies {
         match input {
             Input::Client { request: Request::Write(write), .. }
             | Input::Peer { message: Forward { ask: Request::Write(write), .. }, .. } => {
-                let margin = |ttl: Duration| if ttl.is_zero() { 2 * CLOCK_SKEW_MAX } else { Duration::ZERO };
-                let expires =
-                    write.mutation.ttl().map(|ttl| write.operation.started.plus(ttl).minus(margin(ttl)));
-                self.expiries.entry(write.operation).or_default().insert(expires);
+                self.expiries.entry(write.operation).or_default().insert(write.expires());
             }
             Input::Peer { from, message: Replicate { request, key, record, purpose, .. } }
                 if *purpose != Purpose::Copy =>

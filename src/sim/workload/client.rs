@@ -170,8 +170,7 @@ impl SimClient {
 
     /// A write with the default options.
     pub(super) fn write(&self, key: &Bytes, mutation: Mutation) -> Put {
-        let (ttl, put) = (mutation.ttl(), self.client.write(key.clone(), mutation));
-        if let Some(ttl) = ttl { put.ttl(ttl) } else { put }
+        self.client.write(key.clone(), mutation)
     }
 
     /// Runs a write at this level, and checks the quorum that its response names.

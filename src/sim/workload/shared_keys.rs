@@ -13,6 +13,7 @@ use starling_check::history::History;
 use starling_check::history::shared_keys::{
     Replaces, SHARED_OPERATIONS_MAX, SharedAction, SharedKey, SharedOperation,
 };
+use starling_client::Put;
 use starling_client::platform::Platform;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Outcome, ReadAnswer};
@@ -102,8 +103,8 @@ impl Sharer {
                     _ => Outcome::Unknown,
                 }
             }
-            Call::Write(mutation) => {
-                let write = self.sim.write(&name, mutation);
+            Call::Write(mutation, ttl) => {
+                let write = ttl.into_iter().fold(self.sim.write(&name, mutation), Put::ttl);
                 let is_set = matches!(action, SharedAction::Put { replaces: Replaces::ReadBy(_), .. });
                 let write = if is_set { write.replacing_current() } else { write };
                 let written = self.sim.send(&name, write, Level::Majority, false).await;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use starling_check::history::{
     History, REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult,
 };
+use starling_client::Put;
 use starling_core::causality::{Condition, ContextToken};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
@@ -140,7 +141,7 @@ impl Swapper {
         // A conditional write needs a majority whatever its level. A plain one may be a plain key's first write.
         let w =
             if mutation.is_conditional() && self.sim.rng.chance(300) { Level::One } else { Level::Majority };
-        let written = self.sim.write(&key, mutation.with_ttl(ttl)).w(w).answer().await;
+        let written = ttl.into_iter().fold(self.sim.write(&key, mutation), Put::ttl).w(w).answer().await;
         let result = match (written.outcome, written.found.filter(|_| !is_blind)) {
             (Outcome::Unknown, _) => RegisterResult::Unknown,
             (_, Some(found)) => self.see(*found),

@@ -50,6 +50,11 @@ fn repetitions_through_any_node_take_effect_once() {
 
     send(0, "PUT /v1/value?key=late&ttl=20s", &uuid(23, -25), "kept").is(200, "");
     assert_eq!(value("late"), "kept", "the TTL does not count from the client's clock");
+    send(0, "PUT /v1/value?key=early&ttl=2s", &uuid(24, 9), "brief").is(200, "");
+    let in_three_seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 3_000;
+    let entry = nodes[0].get("/v1/entry?key=early&deadline=40s");
+    let expires = || entry.json()["expires_at_ms"].as_u64().unwrap();
+    assert!(entry.status == 404 || expires() < in_three_seconds, "nor from one that is ahead");
 }
 
 #[test]

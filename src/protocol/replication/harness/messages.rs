@@ -205,7 +205,7 @@ pub(crate) fn put(value: &'static str) -> Write {
 }
 
 pub(crate) fn put_with(context: Option<ContextToken>, value: &'static str) -> Write {
-    write_of(Mutation::Put { value: value.into(), context, ttl: None })
+    write_of(Mutation::Put { value: value.into(), context, expires: None })
 }
 
 pub(crate) fn increment(by: i64) -> Write {

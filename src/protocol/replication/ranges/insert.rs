@@ -269,7 +269,7 @@ impl Entry {
             && view.read_set().iter().all(|replica| env.node.can_reach(*replica))
             && matches!(
                 write.mutation,
-                Mutation::Put { ttl: None, .. } | Mutation::Delete { context: Some(_) }
+                Mutation::Put { expires: None, .. } | Mutation::Delete { context: Some(_) }
             );
         let context = check_content(&write, env).ok()?;
         let quorum = Quorum::of_reads(&view, Level::Majority);

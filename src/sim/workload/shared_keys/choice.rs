@@ -59,10 +59,14 @@ pub(super) struct LastRead {
 
 /// How a client carries out an operation.
 pub(super) enum Call {
-    Read { r: Level, atomic: bool },
+    Read {
+        r: Level,
+        atomic: bool,
+    },
     DirectRead,
     Insert(Bytes),
-    Write(Mutation),
+    /// With its TTL.
+    Write(Mutation, Option<Duration>),
 }
 
 /// Chooses the next operation on a key.
@@ -84,7 +88,7 @@ pub(super) fn draw(
         (Feature::Increment, _) => {
             return (
                 SharedAction::Increment,
-                Call::Write(Mutation::Increment { by: Counter::number(index) }),
+                Call::Write(Mutation::Increment { by: Counter::number(index) }, None),
             );
         }
         (Feature::Insert, _) => {
@@ -111,7 +115,7 @@ pub(super) fn draw(
         None => Mutation::plain(value, context),
     };
     if feature == Feature::Delete || matches!(replaces, Replaces::IfUnchanged(_)) && rng.chance(200) {
-        return (SharedAction::Delete(replaces), Call::Write(mutation(None)));
+        return (SharedAction::Delete(replaces), Call::Write(mutation(None), None));
     }
     let mut ttl = None;
     if feature == Feature::Expiry
@@ -123,7 +127,7 @@ pub(super) fn draw(
         ttl = Some(Duration::from_millis(rng.between(50, longest_ms)));
     }
     let action = SharedAction::Put { replaces, expires: ttl.map(|ttl| now + ttl) };
-    (action, Call::Write(mutation(Some(SharedKey::value(index))).with_ttl(ttl)))
+    (action, Call::Write(mutation(Some(SharedKey::value(index))), ttl))
 }
 
 /// The feature of the next write; `None` for a read.

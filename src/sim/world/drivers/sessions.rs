@@ -54,7 +54,7 @@ fn put(world: &mut World, key: &Bytes) {
     let (id, host) = (world.cluster.rng.bits() | 1 << 63, world.cluster.rng.index(world.cluster.hosts.len()));
     let started = world.cluster.hosts[host].client_time(world.cluster.now());
     let (key, operation) = (key.clone(), OperationId { started, nonce: id });
-    let mutation = Mutation::Put { value: "token".into(), context: None, ttl: Some(TTL) };
+    let mutation = Mutation::Put { value: "token".into(), context: None, expires: Some(started.plus(TTL)) };
     let write = Write {
         key,
         mutation,

@@ -6,7 +6,7 @@ use super::*;
 
 fn expiring() -> Write {
     let write = put("v1");
-    Write { mutation: write.mutation.clone().with_ttl(Some(Duration::from_secs(30))), ..write }
+    Write { mutation: write.mutation.clone().expiring(Some(WALL.plus(Duration::from_secs(30)))), ..write }
 }
 
 /// The code with which a node refuses the write, if it does.

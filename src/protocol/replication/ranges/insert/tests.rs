@@ -7,7 +7,7 @@ use starling_core::wire::client::Request;
 use starling_core::wire::peer::PeerRefusal;
 
 use crate::replication::harness::{
-    B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, key, operation, pinned, put, written, written_answer,
+    B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, WALL, key, operation, pinned, put, written, written_answer,
 };
 use starling_core::id::GcEpoch;
 
@@ -108,7 +108,7 @@ fn entry_that_a_put_would_refuse_or_that_needs_more_than_a_plain_write_is_not_ap
         (key(), delete(&written(6, Some("missed by this replica")))),
         (key(), Mutation::plain(None, None)),
         (key(), Mutation::Increment { by: 1 }),
-        (key(), put("v").mutation.with_ttl(Some(TIMEOUT))),
+        (key(), put("v").mutation.expiring(Some(WALL.plus(TIMEOUT)))),
     ];
     harness.records.insert(key(), record.clone());
     assert_eq!(outcomes(&start_with(&mut harness, entries, Level::Majority)), "-----");

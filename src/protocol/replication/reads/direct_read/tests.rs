@@ -114,7 +114,7 @@ fn reply_after_sync(mut harness: Harness) -> Option<Held> {
 
 #[test]
 fn record_is_visible_once_durable_and_until_it_expires() {
-    let expiring = || write_of(put("v1").mutation.with_ttl(Some(Duration::from_secs(2))));
+    let expiring = || write_of(put("v1").mutation.expiring(Some(WALL.plus(Duration::from_secs(2)))));
     let shown = reply_after_sync(waiting_for_sync(expiring())).unwrap().shown.unwrap();
     assert_eq!((shown.values.len(), shown.expires.map(|at| at.0 - WALL.0)), (1, Some(2_000)));
     let mut harness = waiting_for_sync(expiring());

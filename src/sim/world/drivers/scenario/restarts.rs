@@ -52,6 +52,7 @@ impl SimTarget {
             TargetOperation::Write {
                 key,
                 mutation: Mutation::plain(value, context),
+                ttl: None,
                 w: Level::Majority,
                 sloppy: false,
             },

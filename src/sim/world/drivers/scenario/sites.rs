@@ -67,13 +67,15 @@ impl Sites {
         let write = |mutation| TargetOperation::Write {
             key: key.clone(),
             mutation,
+            ttl: None,
             w: Level::Majority,
             sloppy: false,
         };
         match kind {
-            Kind::Put => {
-                (self.time(via, write(Mutation::Put { value, context: None, ttl: None })), NEAREST[via % 3])
-            }
+            Kind::Put => (
+                self.time(via, write(Mutation::Put { value, context: None, expires: None })),
+                NEAREST[via % 3],
+            ),
             Kind::Get(r) => {
                 let took = self.time(via, TargetOperation::Read { key, r, atomic: None });
                 (took, if r == Level::One { 0 } else { NEAREST[via % 3] })
@@ -82,7 +84,7 @@ impl Sites {
                 let replicas = self.target.replicas_of(&key);
                 let replicas = self.target.world.cluster.hosts.indexes_of(&replicas);
                 let coordinator = if replicas.contains(&via) { via } else { replicas[0] };
-                let put_if = |condition, value| write(Mutation::PutIf { condition, value, ttl: None });
+                let put_if = |condition, value| write(Mutation::PutIf { condition, value, expires: None });
                 self.time(via, put_if(Condition::Absent, value.clone()));
                 let took = self.time(via, put_if(Condition::Value(value), "new".into()));
                 (took, ROUND_TRIPS[via % 3][coordinator % 3] + NEAREST[coordinator % 3])
