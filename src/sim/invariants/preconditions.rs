@@ -71,6 +71,8 @@ pub(crate) struct Preconditions {
     confirmed: BTreeSet<NodeId>,
     /// The highest node time that each member has reported, and that this node has scanned for garbage at.
     times: BTreeMap<NodeId, Option<WallTime>>,
+    /// The node time when the current input arrived. The input may then move it in either direction.
+    time_of_input: WallTime,
     /// The slot that the current input is about, if the node must refuse it.
     refused: Option<Slot>,
     is_serving_a_forward: bool,
@@ -85,6 +87,7 @@ impl Preconditions {
         input: &Input,
         replied: Option<RequestId>,
     ) {
+        self.time_of_input = node.membership().time(clocks).now;
         self.refused = slot_to_refuse(node, input);
         self.is_serving_a_forward = matches!(input, Input::Peer { message: Forward { .. }, .. });
         match input {
@@ -114,8 +117,7 @@ impl Preconditions {
                 let Some((key, sent)) = replied.and_then(|id| self.sent.get(&id)) else { return };
                 let estimate =
                     self.estimates.get(key).map(|at_start| at_start.plus(now.since(Moment::default())));
-                let latest =
-                    node.membership().time(clocks).now.max(estimate.unwrap_or_default()).plus(TIME_AHEAD_MAX);
+                let latest = self.time_of_input.max(estimate.unwrap_or_default()).plus(TIME_AHEAD_MAX);
                 let is_later = matches!(message, Stored { time: Some(time), .. } if *time > latest);
                 let services: &[Service] = match message {
                     Stored { .. } => &[Service::Stored],
@@ -249,7 +251,9 @@ impl Preconditions {
             return Some("serves a request although the slot is not open, or has another digest");
         }
         match request {
-            DiskRequest::ListDue(_) => self.note_time(own, Some(host.client_time(now))),
+            DiskRequest::ListDue(_) => {
+                self.note_time(own, Some(host.client_time(now).max(self.time_of_input)))
+            }
             DiskRequest::Update { slot, key, change: Change::Put(put) } => {
                 let mut sets = node.ring_view()?.slot(*slot).quorum_sets();
                 if let PutKind::Map(edit) = &put.kind {
