@@ -14,7 +14,6 @@ mod cluster;
 #[path = "../support/program.rs"]
 mod program;
 
-use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -135,14 +134,16 @@ impl Sites {
     }
 }
 
-/// Runs one request per key, one at a time, and prints the median and the 90th percentile.
-fn print_latency(keys: &[String], request: impl AsyncFn(&str)) {
-    let time = |key: &String| {
-        let began = Instant::now();
-        block_on(request(key));
-        began.elapsed().as_secs_f64() * 1e3
-    };
-    let mut took: Vec<f64> = keys.iter().map(time).collect();
+/// Runs a request, and returns its result and its milliseconds.
+fn timed<T>(request: impl IntoFuture<Output = T>) -> (T, f64) {
+    let began = Instant::now();
+    let result = block_on(request.into_future());
+    (result, began.elapsed().as_secs_f64() * 1e3)
+}
+
+/// Takes one sample per key, one at a time, and prints the median and the 90th percentile.
+fn print_latency(keys: &[String], sample: impl FnMut(&String) -> f64) {
+    let mut took: Vec<f64> = keys.iter().map(sample).collect();
     took.sort_by(f64::total_cmp);
     print!(" {:.1} ({:.1}) |", took[took.len() / 2], took[took.len() * 9 / 10]);
 }
@@ -150,10 +151,12 @@ fn print_latency(keys: &[String], request: impl AsyncFn(&str)) {
 /// Prints the latencies that one client sees. `prefix` keeps its keys apart from those of other clients.
 fn print_latencies(client: &Client, prefix: &str) {
     let keys: Vec<String> = (0..SAMPLES).map(|number| format!("{prefix}/plain/{number}")).collect();
-    print_latency(&keys, async |key| drop(client.put_blind(key, &VALUE[..]).await.unwrap()));
+    print_latency(&keys, |key| timed(async { client.put_blind(key, &VALUE[..]).await.unwrap() }).1);
     for r in [Level::Majority, Level::One] {
-        print_latency(&keys, async |key| {
-            assert_eq!(client.get(key).r(r).await.unwrap().values(), [&VALUE[..]])
+        print_latency(&keys, |key| {
+            let (reading, took) = timed(client.get(key).r(r));
+            assert_eq!(reading.unwrap().values(), [&VALUE[..]]);
+            took
         });
     }
     let members = client.members();
@@ -168,14 +171,26 @@ fn print_latencies(client: &Client, prefix: &str) {
         for key in &keys {
             block_on(client.put_if(key, Condition::Absent, "old").into_future()).unwrap();
         }
-        let bypasses = Cell::new(0);
-        print_latency(&keys, async |key| {
-            let decided = client.put_if(key, Condition::Value("old".into()), &VALUE[..]).await.unwrap();
-            let Decided::Done(receipt) = decided else { panic!("the condition failed") };
-            bypasses.set(bypasses.get() + usize::from(receipt.coordinator != client.owners(key)[0]));
+        // One stall of the machine makes the first replica look slow for up to 10 s. Only its own writes are samples.
+        let mut stalls = 0;
+        print_latency(&keys, |key| {
+            let swap = |old: &[u8]| {
+                let (decided, took) =
+                    timed(client.put_if(key, Condition::Value(old.to_vec().into()), &VALUE[..]));
+                let Decided::Done(receipt) = decided.unwrap() else { panic!("the condition failed") };
+                (receipt.coordinator == client.owners(key)[0]).then_some(took)
+            };
+            let mut took = swap(b"old");
+            if took.is_none() {
+                stalls += 1;
+                eventually("the client returns to the first replica", || {
+                    took = swap(&VALUE);
+                    took.is_some()
+                });
+            }
+            took.unwrap()
         });
-        // A stall of the machine makes the first replica look slow for a while. The median must be that of this site.
-        assert!(bypasses.get() < SAMPLES / 2, "{} of the writes bypassed site {site}", bypasses.get());
+        assert!(stalls <= 3, "the client left site {site} {stalls} times");
     }
     println!();
 }
