@@ -60,3 +60,29 @@ fn register_that_has_changed_since_the_read_is_not_overwritten() {
         assert!(requests.len() > 2 && requests[2..].iter().all(has_context), "{requests:?}");
     }
 }
+
+#[test]
+fn failure_to_read_ahead_is_reported_after_the_earlier_page_is_deleted() {
+    let cluster = Cluster::start(3, |_, frame| match &frame.request {
+        Request::ListKeys(list) if list.range.from <= "k000" => {
+            let keys = Vec::from_iter((0..1_000).map(|number| Bytes::from(format!("k{number:03}"))));
+            Reaction::Answer(Answer::Keys(ListedKeys {
+                through: keys.last().cloned(),
+                keys,
+                undecided: vec![],
+            }))
+        }
+        Request::ListKeys(_) => {
+            Reaction::Answer(Answer::Keys(ListedKeys { keys: vec!["kz".into()], ..ListedKeys::default() }))
+        }
+        Request::Read(read) if read.key == "kz" => Reaction::Answer(refused(Code::Forbidden, "no")),
+        Request::Insert(insert) => {
+            let outcomes = vec![Insertion::Committed(dot(2)); insert.entries.len()];
+            Reaction::Later(SHORT, Answer::Inserted(Inserted { outcomes }))
+        }
+        _ => Reaction::Answer(value("v")),
+    });
+    let client = cluster.dialled_client(cluster.options());
+    let error = block_on(client.delete_prefix("k").into_future()).unwrap_err();
+    assert_eq!((error.deleted, error.unknown, error.problem.code), (1_000, 0, Code::Forbidden));
+}

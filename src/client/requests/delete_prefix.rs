@@ -1,4 +1,4 @@
-//! Deletes every key with a prefix: lists a page of keys, reads them, deletes them in bulk, and repeats.
+//! Deletes every key with a prefix: lists and reads a group of keys, and deletes them in bulk while it reads the next group.
 //!
 //! Each delete has the context of its key's read, so it removes no later write. Keys that a bulk write does not commit get
 //! a delete of their own.
@@ -76,6 +76,32 @@ pub struct DeletePrefixError {
     pub unknown: u64,
     /// The first failure.
     pub problem: Problem,
+}
+
+/// The keys that a deletion has yet to read.
+struct Unread {
+    /// The rest of the last page.
+    listed: Vec<Bytes>,
+    /// Where the next page starts, if there is one.
+    after: Option<Bytes>,
+    /// How many more keys the limit lets the deletion list.
+    left: u64,
+    /// The largest size of the next group.
+    group_keys: usize,
+}
+
+/// Consecutive keys that are read together, and then deleted together.
+#[derive(Default)]
+struct Group {
+    keys: Vec<Bytes>,
+    /// [`PrefixDeletion::next`] once the whole group is deleted.
+    next: Option<Bytes>,
+    /// The deletes that a bulk write can carry.
+    plain: Vec<(Bytes, Mutation)>,
+    /// The keys that need a delete of their own.
+    rest: Vec<Doomed>,
+    /// The keys that store a held lease.
+    leases: Vec<Bytes>,
 }
 
 /// A key that has been read, and is to be deleted.
@@ -192,22 +218,22 @@ impl DeletePrefix {
 
     async fn run(self) -> Result<PrefixDeletion, DeletePrefixError> {
         let mut done = PrefixDeletion { next: Some(self.after.clone()), ..PrefixDeletion::default() };
-        let mut left = self.limit;
-        let mut group_keys = if self.ends_at == Moment::NEVER { usize::MAX } else { FIRST_GROUP_KEYS };
-        let mut upcoming = Some(self.page(&self.after, left).await);
-        while let Some(page) = upcoming {
-            let page =
-                page.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
-            left = left.saturating_sub(page.keys.len() as u64);
-            // The next page is listed meanwhile. A failure need not wait for it.
-            let list = async {
-                let Some(after) = page.next.as_ref().filter(|_| left > 0) else { return Ok(None) };
-                let listed =
-                    future::or(async { Some(self.page(after, left).await) }, self.until(self.last_start));
-                Ok(listed.await)
+        let mut unread = Unread {
+            listed: Vec::new(),
+            after: Some(self.after.clone()),
+            left: self.limit,
+            group_keys: if self.ends_at == Moment::NEVER { usize::MAX } else { FIRST_GROUP_KEYS },
+        };
+        let mut upcoming = self.next_group(&mut unread).await.transpose();
+        while let Some(group) = upcoming {
+            let group =
+                group.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
+            // The next group is read while this one waits for the replicas' disks. A failure need not wait for it.
+            let read = async {
+                let read = async { self.next_group(&mut unread).await.transpose() };
+                Ok(future::or(read, self.until(self.last_start)).await)
             };
-            (upcoming, ()) =
-                future::try_zip(list, self.delete_page(&page, &mut group_keys, &mut done)).await?;
+            (upcoming, ()) = future::try_zip(read, self.delete_group(group, &mut done)).await?;
             upcoming.take_if(|_| self.is_late());
         }
         Ok(done)
@@ -222,40 +248,42 @@ impl DeletePrefix {
         None
     }
 
-    /// Deletes the page's keys in growing groups, until it is late.
-    async fn delete_page(
-        &self,
-        page: &KeyPage,
-        group_keys: &mut usize,
-        done: &mut PrefixDeletion,
-    ) -> Result<(), DeletePrefixError> {
-        let mut handled = 0;
-        while handled < page.keys.len() && (handled == 0 || !self.is_late()) {
-            let group = &page.keys[handled..][..(page.keys.len() - handled).min(*group_keys)];
-            handled += self.delete_keys(group, done).await?;
-            *group_keys = group_keys.saturating_add(group.len());
+    /// Reads the next keys, and lists a page first if necessary. Returns `None` at the end or the limit.
+    async fn next_group(&self, unread: &mut Unread) -> Result<Option<Group>, Problem> {
+        if unread.listed.is_empty() {
+            let Some(after) = unread.after.as_ref().filter(|_| unread.left > 0) else { return Ok(None) };
+            let page = self.page(after, unread.left).await?;
+            unread.left = unread.left.saturating_sub(page.keys.len() as u64);
+            (unread.listed, unread.after) = (page.keys, page.next);
         }
-        done.next = match page.keys.get(handled) {
-            Some(_) => page.keys[..handled].last().cloned().or(done.next.take()),
-            None => page.next.clone(),
-        };
+        let keys = Vec::from_iter(unread.listed.drain(..unread.listed.len().min(unread.group_keys)));
+        unread.group_keys = unread.group_keys.saturating_add(keys.len());
+        let next = if unread.listed.is_empty() { unread.after.clone() } else { keys.last().cloned() };
+
+        let mut group = Group { keys, next, ..Group::default() };
+        let read = future::or(async { Some(self.read_group(&mut group).await) }, self.until(self.ends_at));
+        read.await.unwrap_or_else(|| Err(Problem::new(Code::Timeout, "timed out reading the keys")))?;
+        Ok(Some(group))
+    }
+
+    /// Sorts the group's keys by what they hold. Keeps no values.
+    async fn read_group(&self, group: &mut Group) -> Result<(), Problem> {
+        let get = GetMany::new(Arc::clone(&self.client.cluster), group.keys.clone());
+        let mut readings = get.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).stream();
+        while let Some(reading) = readings.try_next().await.map_err(|error| error.problem().clone())? {
+            match reading.bulk_entry(None) {
+                _ if reading.is_absent() => {}
+                _ if reading.may_be_held_lease() => group.leases.push(reading.context().key().clone()),
+                Some(entry) => group.plain.push(entry),
+                None => group.rest.push(Doomed { context: reading.context().clone(), repeats: None }),
+            }
+        }
         Ok(())
     }
 
-    /// Returns how many of the keys, counted from the first, need nothing more. That is all of them, unless it is late.
-    async fn delete_keys(
-        &self,
-        keys: &[Bytes],
-        done: &mut PrefixDeletion,
-    ) -> Result<usize, DeletePrefixError> {
-        let mut leases = Vec::new();
-        let read =
-            future::or(async { Some(self.read_keys(keys, &mut leases).await) }, self.until(self.ends_at))
-                .await;
-        let read = read.unwrap_or_else(|| Err(Problem::new(Code::Timeout, "timed out reading the keys")));
-        let (plain, mut rest) =
-            read.map_err(|problem| DeletePrefixError { deleted: done.deleted, unknown: 0, problem })?;
-
+    /// Deletes the group's keys. Once it is late, some may be left, and `done.next` then comes before them.
+    async fn delete_group(&self, group: Group, done: &mut PrefixDeletion) -> Result<(), DeletePrefixError> {
+        let Group { keys, next, plain, mut rest, leases } = group;
         let w = self.w.at_least_majority();
         let writes =
             plain.chunks(BULK_KEYS).map(|entries| self.client.write_in_bulk(entries, w, self.time_left()));
@@ -274,27 +302,11 @@ impl DeletePrefix {
         rest.sort_by_key(|key| (key.repeats.is_none(), key.context.key().clone()));
         let left = self.delete_singly(&rest, w, done).await?;
         done.leases_kept += leases.iter().filter(|key| left.is_none_or(|left| *key < left)).count() as u64;
-        Ok(keys.iter().take_while(|key| Some(*key) != left).count())
-    }
-
-    /// Returns the deletes that a bulk write can carry, and the other keys to delete. Adds held leases to `leases`. Keeps no values.
-    async fn read_keys(
-        &self,
-        keys: &[Bytes],
-        leases: &mut Vec<Bytes>,
-    ) -> Result<(Vec<(Bytes, Mutation)>, Vec<Doomed>), Problem> {
-        let get = GetMany::new(Arc::clone(&self.client.cluster), keys.to_vec());
-        let mut readings = get.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).stream();
-        let (mut plain, mut others) = (Vec::new(), Vec::new());
-        while let Some(reading) = readings.try_next().await.map_err(|error| error.problem().clone())? {
-            match reading.bulk_entry(None) {
-                _ if reading.is_absent() => {}
-                _ if reading.may_be_held_lease() => leases.push(reading.context().key().clone()),
-                Some(entry) => plain.push(entry),
-                None => others.push(Doomed { context: reading.context().clone(), repeats: None }),
-            }
-        }
-        Ok((plain, others))
+        done.next = match left {
+            Some(left) => keys.iter().take_while(|key| *key != left).last().cloned().or(done.next.take()),
+            None => next,
+        };
+        Ok(())
     }
 
     /// Returns the first key that was left for later. Single deletes are slower than bulk writes, so the time that
