@@ -1,7 +1,5 @@
 //! Lists keys, either of one slot with their record hashes, or of all slots in key order.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use starling_core::causality::KeyState;
 use starling_core::id::Lsn;
@@ -15,8 +13,8 @@ use crate::encoded::Encoded;
 use crate::op::{DuePage, DueQuery, Page};
 use crate::store::{DUE_KEYS_MAX, Store, StoreError};
 
-/// A page read from the store, and its last key if more may follow.
-type StoredPage<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
+/// A page read from the store, in order, and its last key if more may follow.
+type StoredPage<T> = (Vec<(Bytes, T)>, Option<Bytes>);
 
 impl<S: Store> Engine<S> {
     /// A slot's keys in the memtable, each with the size of its record unless that was removed.
@@ -34,7 +32,9 @@ impl<S: Store> Engine<S> {
         let mut stored = StoredPage::default();
         self.store.page(slot, after.map(|key| &key[..]), &mut fill(&mut stored, keys_max))?;
         let waiting = self.memtable.page(slot, after, keys_max.saturating_add(1));
-        let waiting = waiting.map(|(key, value)| (key, value.map(|value| claimed_hash(value.bytes()))));
+        let waiting = waiting.map(|(key, value)| {
+            (Bytes::copy_from_slice(key), value.map(|value| claimed_hash(value.bytes())))
+        });
         let (entries, next) = lay_over(stored, waiting, keys_max, &KeyRange::default());
         Ok(Page { entries, next })
     }
@@ -44,12 +44,13 @@ impl<S: Store> Engine<S> {
         let DuePage { keys: stored, mut next_due, scanned } = self.store.due(query)?;
         let waiting =
             self.memtable.page(query.slot, query.after.as_ref(), DUE_KEYS_MAX + 1).map(|(key, value)| {
+                let key = Bytes::copy_from_slice(key);
                 let Some((hash, Ok(record))) = value.map(Encoded::open_trusted) else { return (key, None) };
                 let summary = record.summary();
                 next_due = next_due.into_iter().chain(query.later_due_time(summary)).min();
                 (key, query.matches(summary).then_some(hash))
             });
-        let stored = (stored.entries.into_iter().collect(), stored.next);
+        let stored = (stored.entries, stored.next);
         let (entries, next) = lay_over(stored, waiting, DUE_KEYS_MAX, &KeyRange::default());
         Ok(DuePage { keys: Page { entries, next }.limited_to(query.keys_max.max(1)), next_due, scanned })
     }
@@ -89,8 +90,8 @@ impl KeyScan {
             let mut add = fill(&mut stored, keys_max);
             store.keys(&range, &mut |key, state| add(key, state.at(now)))?
         };
-        let waiting = unindexed.iter().map(|(key, state)| (&key[..], *state));
-        let (keys, through) = lay_over((stored.0, stored.1.or(stopped_at)), waiting, keys_max, &range);
+        let (keys, through) =
+            lay_over((stored.0, stored.1.or(stopped_at)), unindexed.into_iter(), keys_max, &range);
         Ok((lsn, KeyPage { keys, through, ..KeyPage::default() }))
     }
 }
@@ -100,11 +101,10 @@ fn fill<T>((found, until): &mut StoredPage<T>, keys_max: usize) -> impl FnMut(&[
     let mut bytes = 0;
     move |key, value| {
         bytes += key.len();
-        let key = Bytes::copy_from_slice(key);
-        found.insert(key.clone(), value);
+        found.push((Bytes::copy_from_slice(key), value));
         let goes_on = found.len() < keys_max && bytes < KEY_PAGE_BYTES_MAX;
         if !goes_on {
-            *until = Some(key);
+            *until = Some(Bytes::copy_from_slice(key));
         }
         goes_on
     }
@@ -112,26 +112,24 @@ fn fill<T>((found, until): &mut StoredPage<T>, keys_max: usize) -> impl FnMut(&[
 
 /// Overlays unflushed changes on a page from the store. Returns the merged keys and, if more may follow, the
 /// last key that the page covers.
-fn lay_over<'a, T>(
-    (mut found, stored_until): StoredPage<T>,
-    mut waiting: impl Iterator<Item = (&'a [u8], Option<T>)>,
+fn lay_over<T>(
+    (stored, stored_until): StoredPage<T>,
+    mut waiting: impl Iterator<Item = (Bytes, Option<T>)>,
     keys_max: usize,
     range: &KeyRange,
 ) -> (Vec<(Bytes, T)>, Option<Bytes>) {
-    let mut waiting_until = None;
-    for (key, state) in waiting.by_ref().take(keys_max) {
-        let key = Bytes::copy_from_slice(key);
-        waiting_until = Some(key.clone());
-        match state {
-            Some(state) => found.insert(key, state),
-            None => found.remove(&key),
-        };
-    }
+    let mut all = Vec::from_iter(waiting.by_ref().take(keys_max));
     // If the store's page or the list of unflushed changes was cut off, the merged page must end at the
     // earlier cut-off key, because only one of the two sources was read beyond that key.
-    let until = range.first_end([stored_until, waiting_until.filter(|_| waiting.next().is_some())]);
+    let waiting_until = waiting.next().and(all.last()).map(|(key, _)| key.clone());
+    let until = range.first_end([stored_until, waiting_until]);
+    all.extend(stored.into_iter().map(|(key, state)| (key, Some(state))));
+    // The stable sort merges the two sorted runs, and leaves a change in front of the entry that it replaces.
+    all.sort_by(|one, other| range.compare(&one.0, &other.0));
+    all.dedup_by(|later, earlier| later.0 == earlier.0);
+    let present = all.into_iter().filter_map(|(key, state)| Some((key, state?)));
     let (mut page, mut bytes) = (Vec::<(Bytes, T)>::new(), 0);
-    for entry in range.walk(found.into_iter()).take_while(|(key, _)| range.reaches(until.as_ref(), key)) {
+    for entry in present.take_while(|(key, _)| range.reaches(until.as_ref(), key)) {
         if bytes >= KEY_PAGE_BYTES_MAX {
             let last = page.last().map(|(key, _)| key.clone());
             return (page, last);
