@@ -65,6 +65,7 @@ impl WaitingInputs {
             && (2..=direct_read::KEYS_MAX).contains(&read.keys.len())
         {
             let wanted = wanted_by(read);
+            disk.prefetch_checks(read.keys.iter().map(|asked| &asked.key));
             read.skip(Skipped::Later, |key| disk.needs_load(key, wanted));
             return Some(input);
         }

@@ -57,6 +57,11 @@ impl Disk {
         false
     }
 
+    /// Speeds up the calls of [`needs_load`](Disk::needs_load) for these keys, by overlapping their CPU cache misses.
+    pub fn prefetch_checks<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
+        self.engine.prefetch_lookups(keys);
+    }
+
     /// The size of a key's record, if it is in memory or loaded. Returns zero without a lookup until some record has
     /// exceeded `small_bytes_max`.
     #[must_use]
@@ -69,7 +74,7 @@ impl Disk {
     }
 
     fn is_miss(&self, slot: Slot, key: &[u8]) -> bool {
-        self.engine.sums().get(slot).count > 0 && self.engine.needs_store(slot, key)
+        self.engine.needs_store(slot, key) && self.engine.sums().get(slot).count > 0
     }
 
     /// The verification has read every header, so sled still has them all if they fit in its cache. It also caches dead
@@ -92,6 +97,7 @@ impl Disk {
 
     /// Selects the keys that need a load before a request for all of them.
     pub fn keys_to_load<'a>(&mut self, mut keys: Vec<&'a Bytes>, wanted: Wanted) -> Vec<&'a Bytes> {
+        self.prefetch_checks(keys.iter().copied());
         keys.retain(|key| {
             self.is_miss(Slot::of_key(key), key) && !self.engine.store().loaded.keeps(key, wanted)
         });

@@ -1,5 +1,7 @@
 //! Looks up a key's latest record in the memtable, then the cache, then the store.
 
+use std::hint::black_box;
+
 use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
 use starling_core::id::Lsn;
@@ -70,7 +72,9 @@ impl<S: Store> Engine<S> {
             return;
         }
         let mut locations = Vec::with_capacity(requests.size_hint().1.unwrap_or_default());
+        let mut has_update = false;
         for request in requests {
+            has_update |= matches!(request, DiskRequest::Update { .. });
             match request {
                 DiskRequest::Read { slot, key } | DiskRequest::ReadHash { slot, key, with_record: true } => {
                     locations.push(Location::of(*slot, key))
@@ -83,9 +87,23 @@ impl<S: Store> Engine<S> {
                 _ => locations.extend(request.slot_and_key().map(|(slot, key)| Location::of(slot, key))),
             }
         }
+        self.prefetch_locations(&locations);
+        if has_update {
+            locations.iter().for_each(|location| _ = black_box(self.sums.get(location.slot)));
+        }
+    }
+
+    /// Like [`prefetch`](Engine::prefetch), for calls of [`needs_store`](Engine::needs_store).
+    pub fn prefetch_lookups<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
+        self.prefetch_locations(&Vec::from_iter(
+            keys.map(|key| Location::of_head(Slot::of_key(key), key, 0)),
+        ));
+    }
+
+    fn prefetch_locations(&self, locations: &[Location]) {
         if locations.len() > 1 {
-            self.memtable.prefetch(&locations);
-            self.cache.prefetch(&locations);
+            self.memtable.prefetch(locations);
+            self.cache.prefetch(locations);
         }
     }
 
