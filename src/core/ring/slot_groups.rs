@@ -24,6 +24,8 @@ pub(super) struct SlotGroup {
     pub(super) first: Slot,
     /// The old replicas, followed by the replicas that the change adds.
     pub(super) holders: Box<[NodeId]>,
+    /// The number of old replicas.
+    pub(super) old_count: usize,
 }
 
 impl SlotGroups {
@@ -36,7 +38,7 @@ impl SlotGroups {
             *known[old.lists.number_of(slot)].entry(new.lists.number_of(slot)).or_insert_with(|| {
                 let added = new.replicas_of(slot).iter().filter(|node| !old.replicates(**node, slot));
                 let holders = old.replicas_of(slot).iter().chain(added).copied().collect();
-                groups.push(SlotGroup { first: slot, holders });
+                groups.push(SlotGroup { first: slot, holders, old_count: old.replicas_of(slot).len() });
                 // There are no more groups than slots.
                 groups.len() as u16 - 1
             })

@@ -335,12 +335,14 @@ impl RingView {
     #[must_use]
     #[inline]
     pub fn slot(&self, slot: Slot) -> SlotView<'_> {
-        let (digest, present) = (self.digest_of(slot), self.0.ring.replicas_of(slot));
+        // The ring has the replicas too, but its table would be a second miss in the CPU cache.
+        let SlotGroup { holders, old_count, .. } = &self.0.groups.all()[self.0.groups.index_of(slot)];
+        let (digest, present) = (self.digest_of(slot), &holders[..*old_count]);
         let Some(change) = self.0.change.as_ref().filter(|change| change.is_joint) else {
             return SlotView { slot, digest, replicas: present, quorum_sets: (present, None) };
         };
         let quorum_sets = (present, change.changed.contains(slot).then_some(change.next.replicas_of(slot)));
-        SlotView { slot, digest, replicas: self.holders(slot), quorum_sets }
+        SlotView { slot, digest, replicas: holders, quorum_sets }
     }
 
     #[inline]
