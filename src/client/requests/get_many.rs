@@ -21,7 +21,9 @@ use crate::read::Reader;
 use crate::read::direct::DirectGet;
 use crate::results::reading::Reading;
 
-const WINDOW_KEYS_MAX: usize = 256;
+/// Enough for several vectors, so that each node handles more than one when it wakes up, and few enough to leave room for
+/// other reads in the client's throttle.
+const WINDOW_KEYS_MAX: usize = 512;
 
 /// A window starts no more reads once it holds this many bytes of values.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
@@ -82,7 +84,7 @@ impl GetMany {
     }
 
     /// Returns the results one by one, for values that may not fit in memory together. The stream reads ahead by up to
-    /// 256 keys, and by fewer once their values add up to 8 MiB.
+    /// 512 keys, and by fewer once their values add up to 8 MiB.
     pub fn stream(self) -> impl Stream<Item = Result<Reading, ReadError>> + Send + Unpin {
         self.results(true)
     }
