@@ -55,3 +55,16 @@ fn stream_of_values_skips_deleted_keys_and_ends_after_an_error() {
     let filtered = client.list("").limit(2).values_where(|key| key != "e");
     assert_eq!(joined(stream::block_on(filtered).map(key)), "acdfg");
 }
+
+#[test]
+fn stream_of_values_lists_one_page_ahead_and_reports_its_failure_in_order() {
+    let (cluster, client) = listing(b"acdfgx");
+    let mut values = stream::block_on(client.list("").limit(2).values());
+    let listings =
+        || cluster.seen().iter().filter(|(_, frame)| matches!(frame.request, Request::ListKeys(_))).count();
+    let mut next =
+        || (joined(values.next().map(|reading| Ok(reading?.key().clone())).into_iter()), listings());
+    for (key, pages) in [("a", 2), ("c", 2), ("d", 3), ("f", 3), ("!", 3), ("", 3)] {
+        assert_eq!(next(), (key.to_owned(), pages));
+    }
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::{Stream, StreamExt, stream};
+use futures_lite::{Stream, StreamExt, future, stream};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, ListKeys, ListedKeys, Problem, Request};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
@@ -157,11 +157,12 @@ impl List {
     /// # }
     /// ```
     pub fn keys(self) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + Unpin {
-        self.expand_pages(|keys| stream::iter(keys).map(Ok))
+        self.expand_pages(false, |keys| stream::iter(keys).map(Ok))
     }
 
-    /// Like [`keys`](List::keys), but also reads each key, as [`GetMany::stream`] does. It leaves out keys that have been
-    /// deleted since they were listed. The consistency level and the deadline also apply to each read.
+    /// Like [`keys`](List::keys), but also reads each key, as [`GetMany::stream`] does, and lists the next page meanwhile.
+    /// It leaves out keys that have been deleted since they were listed. The consistency level and the deadline also apply
+    /// to each read.
     pub fn values(self) -> impl Stream<Item = Result<Reading, ReadError>> + Send + Unpin {
         self.values_where(|_| true)
     }
@@ -172,7 +173,7 @@ impl List {
         is_wanted: impl Fn(&Bytes) -> bool,
     ) -> impl Stream<Item = Result<Reading, ReadError>> + Unpin {
         let (cluster, r, options) = (Arc::clone(&self.cluster), self.r, self.options);
-        self.expand_pages(move |mut keys| {
+        self.expand_pages(true, move |mut keys| {
             keys.retain(&is_wanted);
             let get = GetMany::new(Arc::clone(&cluster), keys).r(r);
             let readings = get.deadline(options.deadline).wait_for_owners(options.wait_for_owners).stream();
@@ -181,18 +182,33 @@ impl List {
     }
 
     /// Chains the streams that `expand` returns for each page's keys, up to the first error.
+    ///
+    /// With `lists_ahead`, a page's first item and the next page are fetched together. No request is in flight while the
+    /// caller has an item, so a slow caller uses up neither deadlines nor the client's throttle.
     fn expand_pages<T, S: Stream<Item = Result<T, ReadError>> + Unpin>(
         self,
+        lists_ahead: bool,
         expand: impl Fn(Vec<Bytes>) -> S,
     ) -> impl Stream<Item = Result<T, ReadError>> + Unpin {
-        let start = (expand(Vec::new()), Some(self), expand);
-        Box::pin(stream::try_unfold(start, |(mut items, mut rest, expand)| async move {
+        let start = (expand(Vec::new()), Some(self), None, expand);
+        Box::pin(stream::try_unfold(start, move |(mut items, mut rest, mut listed, expand)| async move {
             loop {
-                if let Some(item) = items.next().await {
-                    return Ok(Some((item?, (items, rest, expand))));
+                let list_ahead = async {
+                    if lists_ahead
+                        && listed.is_none()
+                        && let Some(list) = &rest
+                    {
+                        listed = Some(list.clone().await);
+                    }
+                };
+                if let (Some(item), ()) = future::zip(items.next(), list_ahead).await {
+                    return Ok(Some((item?, (items, rest, listed, expand))));
                 }
                 let Some(list) = rest else { return Ok(None) };
-                let KeyPage { keys, next } = list.clone().await?;
+                let KeyPage { keys, next } = match listed.take() {
+                    Some(page) => page?,
+                    None => list.clone().await?,
+                };
                 (items, rest) = (expand(keys), next.map(|last| List { after: vec![last], ..list }));
             }
         }))
