@@ -50,6 +50,9 @@ struct KeyJson {
 /// The chunk size for reading the file backwards to find its last line.
 const TAIL_BYTES: u64 = 1 << 20;
 
+/// Large writes let the kernel fill its page cache with fewer allocations.
+const BUFFER_BYTES: usize = 256 << 10;
+
 /// Progress is reported once per this many keys.
 const PROGRESS_KEYS: usize = 1_000;
 
@@ -156,7 +159,7 @@ impl Exporter<'_> {
         } else {
             (open(&partial, true).map_err(|error| failed("create", error))?, after)
         };
-        let mut file = BufWriter::new(file);
+        let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let advice = |_: Option<&Bytes>| match self.format {
             Format::Custom(_) => String::new(),
             _ => " To continue, repeat the command with --resume.".to_owned(),
