@@ -40,6 +40,9 @@ use super::watch_group::Group;
 /// the maximum while the watch is idle.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
 
+/// A read waits for a new poll if the last one is older than this.
+const POLL_AGE_MAX: Duration = Duration::from_secs(1);
+
 /// How often an idle watch reports its cursor, which still advances as other keys are written.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -316,6 +319,11 @@ impl Watcher {
     }
 
     async fn read(&mut self) -> Result<(), ReadError> {
+        // After a slow caller's pause, a read would be far ahead of the cursor. GC may have compacted its context by then,
+        // so the filter could not tell that the logged states are older.
+        if self.client.cluster.now().since(self.polled_at) > POLL_AGE_MAX {
+            self.poll().await?;
+        }
         let get = |key: &Bytes| {
             let get = self.client.get(key).r(Level::Majority);
             self.group.reads.read(key.clone(), self.started_at, self.client.cluster.now(), get)

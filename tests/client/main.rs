@@ -18,6 +18,7 @@ mod reading;
 mod real;
 mod scripted;
 mod updates;
+mod watches;
 
 use std::collections::BTreeSet;
 use std::future::{Future, IntoFuture};

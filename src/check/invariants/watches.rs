@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_core::causality::Dot;
-use starling_core::time::Moment;
+use starling_core::time::{Moment, Timestamp};
 
 use super::super::exemptions::Exemption;
 use super::super::history::watch::{KeyVersion, Report, Watched, WatchedKey};
@@ -122,7 +122,14 @@ fn order_problem<'a>(
     let may_be_retry = !history.retries_are_exact
         && new.context.iter().all(|dot| old.context.get(dot.actor) == dot.at)
         && old.dots.iter().all(|dot| new.dots.contains(dot));
-    if is_older && old.values != new.values && old.expiring.is_empty() && !may_be_retry && is_plain() {
+    // The watch may also have skipped later writes, of which GC has then left no trace in the context. GC drops
+    // only whole entries.
+    let is_compacted = old.context.iter().all(|dot| match new.context.get(dot.actor) {
+        at if at == dot.at => true,
+        at => at == Timestamp::default() && history.may_be_collected(&report.key, dot),
+    });
+    let is_excused = may_be_retry || is_compacted;
+    if is_older && old.values != new.values && old.expiring.is_empty() && !is_excused && is_plain() {
         return Some((last, "an older context"));
     }
     let mut returned = new.values.iter().zip(&new.dots).filter(|(value, _)| !old.values.contains(value));
@@ -256,6 +263,8 @@ fn conditional_write<'a>(history: &'a History, key: &Bytes, value: &Bytes) -> Op
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::Actor;
+
     use super::super::fixture::{HistoryBuilder, dot};
     use super::*;
 
@@ -303,6 +312,23 @@ mod tests {
             is_wrong(history, &[&[two(), state(&[1, 100], &[1, 100])]]),
             "concurrent, but with a superseded value"
         );
+    }
+
+    #[test]
+    fn context_may_lose_only_entries_that_gc_has_removed() {
+        let mut builder = HistoryBuilder::new(3);
+        builder.put(1, &[], 0..10).put(2, &[], 20..30);
+        let other = Dot { actor: Actor(99), ..dot(2) };
+        let is_reported = |lost: Dot, collected: Dot| {
+            let both = KeyVersion { context: [dot(1), lost].into_iter().collect(), ..state(&[1, 2], &[]) };
+            let collected = Some([("k".into(), [collected].into())].into());
+            let history = History { collected, retries_are_exact: true, ..builder.history.clone() };
+            is_wrong(&history, &[&[both, state(&[1], &[1])]])
+        };
+        assert!(!is_reported(other, other));
+        assert!(is_reported(other, dot(1)), "GC has not removed it");
+        let later = Dot { actor: dot(1).actor, ..dot(2) };
+        assert!(is_reported(later, later), "GC never lowers an entry");
     }
 
     #[test]

@@ -58,14 +58,14 @@ impl OrderFilter {
         self.admit(key, Summary::new(state, lineage), Summary::order_of_logged)
     }
 
-    /// Orders the result of a majority read, which includes every committed write. Never returns `Unknown`.
-    pub(super) fn admit_read(&mut self, key: &[u8], state: &ReadAnswer, is_expiry_due: bool) -> Order {
-        self.admit(key, Summary::new(state, None), |last, read| last.order_of_read(read, is_expiry_due))
+    /// Orders the result of an atomic read, which includes every delivered state. Never returns `Unknown`.
+    pub(super) fn admit_read(&mut self, key: &[u8], state: &ReadAnswer) -> Order {
+        self.admit(key, Summary::new(state, None), Summary::order_of_read)
     }
 
-    fn admit(&mut self, key: &[u8], new: Summary, order: impl Fn(&mut Summary, &Summary) -> Order) -> Order {
+    fn admit(&mut self, key: &[u8], new: Summary, order: impl Fn(&Summary, &Summary) -> Order) -> Order {
         let key = xxh3_128(key);
-        let last = self.recent.get_mut(&key).or_else(|| self.older.get_mut(&key));
+        let last = self.recent.get(&key).or_else(|| self.older.get(&key));
         let order = last.map_or(Order::Newer, |last| order(last, &new));
         if order == Order::Newer || (order == Order::Same && new.lineage.is_some()) {
             self.recent.insert(key, new);
@@ -93,7 +93,7 @@ impl Summary {
         }
     }
 
-    fn order_of_logged(&mut self, new: &Summary) -> Order {
+    fn order_of_logged(&self, new: &Summary) -> Order {
         starling_core::planted!(WatchDeliversUnordered if !self.context.dominates(&new.context) => return Order::Newer);
         if self.context.is_empty() || new.context.is_empty() {
             return Order::Unknown;
@@ -105,11 +105,8 @@ impl Summary {
                 Ordering::Less => Order::Older,
             },
             (_, Some(Lineage::Register(version))) if *version > self.newest() => Order::Newer,
+            // When a key becomes a register, its first state may discard plain writes.
             (Some(Lineage::Plain(_)), Some(Lineage::Register(_))) if self.values_hash != new.values_hash => {
-                // When a key becomes a register, its first state discards plain writes that had not reached a
-                // majority. The result of the next read must therefore be delivered even if its context is
-                // smaller than the last one, so forget the last context.
-                self.context = VersionVector::new();
                 Order::Unknown
             }
             (Some(Lineage::Register(_)), Some(Lineage::Plain(_))) => Order::Unknown,
@@ -138,22 +135,16 @@ impl Summary {
         }
     }
 
-    fn order_of_read(&self, read: &Summary, is_expiry_due: bool) -> Order {
+    /// A read is never behind the last delivered state, so a smaller context is one that GC has compacted. It may hide
+    /// later writes, such as increments whose partial sums have been combined.
+    fn order_of_read(&self, read: &Summary) -> Order {
         if read.context.is_empty() {
             return if self.values == 0 { Order::Same } else { Order::Newer };
         }
-        // Compaction drops whole entries from a context, but none on which a sibling depends.
-        let has_equal_entries = read.context.iter().all(|dot| self.context.get(dot.actor) == dot.at);
-        if has_equal_entries && read.context.dominates(self.live()) {
-            return match self.order_of_same_writes(read) {
-                Order::Unknown => Order::Newer,
-                order => order,
-            };
+        match self.context.dominates(&read.context).then(|| self.order_of_same_writes(read)) {
+            None | Some(Order::Unknown) => Order::Newer,
+            Some(order) => order,
         }
-        // A smaller context normally means an older state. But the context may have shrunk between the write
-        // and its expiry, and the expiry must still be delivered.
-        let has_expired = is_expiry_due && read.values < self.values;
-        if self.context.dominates(&read.context) && !has_expired { Order::Older } else { Order::Newer }
     }
 
     /// Orders two views of the same writes, which can differ only in expired values. A node whose clock is

@@ -173,7 +173,7 @@ impl WatchState {
             || (scanned == Some(Purpose::Resume) && (expiry.is_none() || !state.fields.is_empty()))
             || (scanned == Some(Purpose::Reset) && !state.values.is_empty());
         if may_be_news {
-            let order = self.filter.admit_read(key, state, due.is_some());
+            let order = self.filter.admit_read(key, state);
             return self.record(key, state, order);
         }
         if !self.expiries.contains(key) {

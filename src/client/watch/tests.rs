@@ -108,7 +108,7 @@ fn lagging_log_does_not_bring_back_a_superseded_value() {
     assert!(!plain(watch, &[11], &[11]) && !reads(watch));
     assert!(!plain(watch, &[11, 33], &[11, 33]) && reads(watch));
     assert!(plain(watch, &[22, 33], &[11, 22, 33]));
-    assert!(!read(watch, state(&[22], &[11, 22])), "no majority has 33 yet");
+    assert!(!read(watch, state(&[22, 33], &[11, 22, 33])));
 }
 
 #[test]
@@ -126,8 +126,19 @@ fn order_survives_compaction_and_tombstone_gc() {
 fn read_with_a_compacted_context_corrects_the_values() {
     let watch = &mut watch();
     assert!(plain(watch, &[33], &[11, 22, 33]));
-    assert!(!read(watch, state(&[22], &[11, 22])) && !read(watch, state(&[33], &[33])));
+    assert!(!read(watch, state(&[33], &[33])));
     assert!(read(watch, state(&[22, 33], &[22, 33])));
+}
+
+#[test]
+fn read_is_delivered_although_gc_has_removed_the_later_writes_from_its_context() {
+    for (before, why) in [(&[22][..], "a counter's sums were combined"), (&[11, 22], "a sibling was deleted")]
+    {
+        let watch = &mut watch();
+        assert!(log(watch, state(before, &[11, 22]), Some(Lineage::Plain(dots(&[11, 22])))));
+        assert!(read(watch, state(&[11], &[11])), "{why}");
+        assert!(!read(watch, state(&[11], &[11])));
+    }
 }
 
 #[test]
