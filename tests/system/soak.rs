@@ -165,6 +165,7 @@ fn assert_program_reports_a_violation(place: &Place, dir: &str) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn interrupted_soak_still_checks_and_cleans_up() {
     let place = Place::new();
     let said = std::fs::File::create(place.path("said")).unwrap();
@@ -206,6 +207,7 @@ fn soak_until_every_checker_has_examined_something(place: &Place) -> (String, se
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn every_feature_is_checked_and_a_lost_write_would_be_found() {
     let place = Place::new();
     let (dir, result) = soak_until_every_checker_has_examined_something(&place);

@@ -45,6 +45,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn cluster_of_two_homes_and_two_servers_replaces_its_first_peer_under_load() {
     let has_python = is_installed(&["python3", "-c", "import curl_cffi"], "pip install curl_cffi");
     let Some(network) = network().filter(|_| has_python) else { return };

@@ -23,6 +23,7 @@ fn is_refused(eve: &Machine, by: &Machine) -> bool {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn cluster_does_everything_without_its_first_peer() {
     let ([eve, second, third], [mut n1, n2, n3]) = Machine::three();
     let (token, shop) = (eve.create_token("ci"), eve.invite_client(&["shop"]));
@@ -107,6 +108,7 @@ fn second_peer_is_shut_out_with_or_without_data() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn peer_that_slept_trusts_eve_only_until_it_reaches_another_peer() {
     let (([first, second, eve], [n1, n2, n3]), sleeper) = (Machine::three(), Machine::new());
     let (n4, _) = sleeper.join_with(&first, "n4", &["--join", "manual"]);

@@ -92,6 +92,7 @@ fn phone_shows_put_with_the_picture_and_errors_in_full() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn no_value_covers_the_only_cut_link_and_the_form_takes_numeric_levels() {
     let Some((lab, browser)) = WebLab::in_browser("5") else { return };
     browser.click("#start-experiment");
