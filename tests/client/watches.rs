@@ -7,6 +7,7 @@ use starling::protocol::wire::changes::{ChangePage, WatchCursor};
 use super::*;
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the pause is what is tested")]
 fn watch_polls_again_before_it_reads_for_a_caller_that_has_paused() {
     let cluster = Cluster::start(1, |_, frame| {
         let Request::PollChanges(_) = frame.request else { return Reaction::Answer(value("v")) };
