@@ -143,11 +143,13 @@ fn failure_of_one_of_three_nodes_goes_unnoticed() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn failure_of_one_of_five_nodes_goes_unnoticed() {
     assert_unnoticed(|| Load::new(1, 5), UNNOTICED);
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn failure_of_a_site_costs_a_few_round_trips_more() {
     assert_unnoticed(|| Load::new(1, 3).across_sites(40), UNNOTICED + 6 * Duration::from_millis(40));
 }
@@ -257,6 +259,7 @@ fn p99_after(seed: u64, failure: Failure, bug: Option<Planted>) -> Duration {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn slow_node_costs_little_more_than_a_dead_one() {
     let limit = 3 * p99_after(1, Failure::Killed, None);
     let failures =

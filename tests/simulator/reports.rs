@@ -54,6 +54,7 @@ fn totals_are_sums() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn trace_of_a_planted_bug_marks_the_write_and_the_read() {
     let mut reports = (0..50).map(|seed| {
         run(&Options { planted: Some(PlantMode::Alone(Planted::UnknownAsNotApplied)), ..Options::new(seed) })

@@ -29,6 +29,7 @@ fn check(seeds: Range<u64>) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn scenarios_hold_under_four_more_seeds() {
     check(2..6);
 }

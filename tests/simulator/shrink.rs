@@ -45,12 +45,14 @@ fn bare_write_shrinks_to_a_small_run() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn wrong_outcome_shrinks_to_a_small_run() {
     let Size { nodes, clients, faults, .. } = shrunk(Planted::UnknownAsNotApplied).after;
     assert!(nodes <= 3 && clients <= 2 && faults <= 2, "{nodes} nodes, {clients} clients, {faults} faults");
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn search_is_deterministic_and_bounded() {
     let (options, _) = failing(Planted::UnknownAsNotApplied);
     let twice = [(); 2]
@@ -61,6 +63,7 @@ fn search_is_deterministic_and_bounded() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn interrupted_search_returns_its_best_run() {
     let (options, _) = failing(Planted::UnknownAsNotApplied);
     let mut runs = 0;

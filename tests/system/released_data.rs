@@ -278,16 +278,19 @@ fn cluster_of_format_1_opens_whole() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn cluster_of_formats_5_6_and_8_opens_whole() {
     cluster_opens_whole(8);
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn cluster_of_format_10_opens_whole() {
     cluster_opens_whole(10);
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn cluster_of_format_11_opens_whole() {
     cluster_opens_whole(11);
 }

@@ -77,6 +77,7 @@ fn measure(shape: &Shape) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn bytes_sent_stay_below_three_times_the_differing_bytes() {
     let shape =
         |name, equal, only, stale, torn, value_bytes| Shape { name, equal, only, stale, torn, value_bytes };

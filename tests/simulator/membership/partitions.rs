@@ -15,6 +15,7 @@ fn split(network: &mut Network, left: &[NodeId], right: &[NodeId]) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn partitioned_halves_declare_each_other_down_and_reconnect() {
     let shapes = [(5, 2, 60), (5, 1, 60), (7, 3, 3_600), (20, 10, 600), (50, 25, 600)];
     for (size, left, seconds) in shapes {

@@ -26,6 +26,7 @@ fn reaches(from: &Host, host: &str, address: &str) -> bool {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn cluster_from_the_readme_survives_new_addresses_and_the_loss_of_its_first_peer() {
     let Some(network) = Network::new() else { return };
     let [host1, host2, host3] = [1, 2, 3].map(|number| network.host(number));

@@ -72,6 +72,7 @@ fn cluster_does_everything_without_its_first_peer() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn peer_leaves_from_its_own_machine_also_if_the_command_is_interrupted() {
     let ([first, second, third], [_n1, mut n2, mut n3]) = Machine::three();
     let token = third.create_token("ci");

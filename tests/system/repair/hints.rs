@@ -52,6 +52,7 @@ fn write(client: &Client) -> usize {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn hints_survive_a_kill_and_are_delivered() {
     let lab = TestLab::start(NODES.len() as u16);
     let client = lab.client();

@@ -87,6 +87,7 @@ fn form_warns_exactly_if_the_put_fails() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn live_page_keeps_its_level_and_key_and_numbers_writes_like_explain() {
     let Some((lab, browser)) = WebLab::in_browser("2") else { return };
     browser.click("#start-experiment");
