@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::program::{Place, eventually, signal};
 use starling::check::history::{Action, Basis, Ending, History, RegisterResult, Seen};
@@ -14,6 +15,12 @@ use starling::lab::soak::evidence::Evidence;
 use starling::lab::soak::report::SoakReport;
 use starling::protocol::wire::client::Level;
 
+/// A soak keeps more than one core busy, so several at once would starve each other on a small machine.
+fn take_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 fn count(history: &History, wanted: impl Fn(&Action, &Ending) -> bool) -> usize {
     history.operations.iter().filter(|operation| wanted(&operation.action, &operation.ending)).count()
 }
@@ -21,7 +28,7 @@ fn count(history: &History, wanted: impl Fn(&Action, &Ending) -> bool) -> usize 
 #[test]
 #[ignore = "runs in .ci/full"]
 fn soak_finds_no_violation_and_would_find_a_loss() {
-    let place = Place::new();
+    let (_turn, place) = (take_turn(), Place::new());
     let dir = place.text("soak");
     let seed = std::env::var("STARLING_SEED").unwrap_or_else(|_| "3".to_owned());
     let ran =
@@ -167,7 +174,7 @@ fn assert_program_reports_a_violation(place: &Place, dir: &str) {
 #[test]
 #[ignore = "runs in .ci/full"]
 fn interrupted_soak_still_checks_and_cleans_up() {
-    let place = Place::new();
+    let (_turn, place) = (take_turn(), Place::new());
     let said = std::fs::File::create(place.path("said")).unwrap();
     std::fs::create_dir(place.path("tmp")).unwrap();
     let mut soak = place
@@ -209,7 +216,7 @@ fn soak_until_every_checker_has_examined_something(place: &Place) -> (String, se
 #[test]
 #[ignore = "runs in .ci/full"]
 fn every_feature_is_checked_and_a_lost_write_would_be_found() {
-    let place = Place::new();
+    let (_turn, place) = (take_turn(), Place::new());
     let (dir, result) = soak_until_every_checker_has_examined_something(&place);
     // The saved history is complete.
     let [again] = place.run(&["soak", "--json", "--judge", &dir]).ok().json_lines().try_into().unwrap();
