@@ -75,6 +75,9 @@ pub use summary::{IndexState, RecordSummary};
 /// * in any order, merging supersedes at least the values that plain version vectors would supersede;
 /// * replicas converge if they keep exchanging records until nothing changes.
 ///
+/// A register's state replaces the plain writes that it meets. So the merge order also decides whether a plain write
+/// that raced with the register survives its closing, and whether such a delete removes a late increment.
+///
 /// A client's context carries no marks. Suppose a put's context covers a write that the replica has not yet
 /// merged. If the replica applied the put, it would learn that the write is superseded, but not which
 /// operation the write belongs to. A retry of that operation has a different dot, so the replica would keep
@@ -105,6 +108,8 @@ struct Parts {
     retained: RetainedMarks,
     /// Only a register's state has these.
     late: Option<Box<LateIncrements>>,
+    /// Covers the partial sums that the register had when tombstone GC closed it. Never empty.
+    void_sums: Option<Box<VersionVector>>,
 }
 
 /// A change to one key's record. It is sent to the disk as data and executed there by [`Record::apply`].

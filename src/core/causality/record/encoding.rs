@@ -1,6 +1,6 @@
 //! The canonical encoding of records.
 //!
-//! A sibling is encoded as its dot, a tag byte and its value. A register's ballots, its late increments
+//! A sibling is encoded as its dot, a tag byte and its value. A register's ballots, its void sums, its late increments
 //! and the retained marks are encoded as pseudo-siblings at the start of the list, in that order. A record that has
 //! none of these, and no expiry, counter or map, has exactly the encoding of format 1.
 
@@ -41,7 +41,7 @@ impl Record {
             + expiries
             + 4 * self.parts.fields.len() as u64
             + register
-            + self.parts.late_and_retained_len()
+            + self.parts.lists_len()
     }
 
     /// The encoded size of a record with the given numbers of context entries, empty values and operation
@@ -54,15 +54,17 @@ impl Record {
 }
 
 impl Parts {
-    /// The encoded size of the late increments and the retained marks.
-    fn late_and_retained_len(&self) -> u64 {
+    /// The encoded size of the void sums, the late increments and the retained marks.
+    fn lists_len(&self) -> u64 {
         let RetainedMarks { live, pins, .. } = &self.retained;
         let retained = 17 + (8 + self.siblings.live.len() + 16 * live.len()) + (8 + 32 * pins.len()) + 8;
         let counting = |counting: &Counting| 8 + 16 * counting.base.len() + 16;
         let late = |late: &LateIncrements| {
             17 + 8 + 32 * late.sums.len() + 1 + late.counting.as_ref().map_or(0, counting)
         };
-        (if self.retained.is_empty() { 0 } else { retained } + self.late.as_deref().map_or(0, late)) as u64
+        let retained = if self.retained.is_empty() { 0 } else { retained };
+        let void_sums = self.void_sums.as_ref().map_or(0, |void| 17 + 8 + 16 * void.len());
+        (void_sums + self.late.as_deref().map_or(0, late) + retained) as u64
     }
 }
 
@@ -88,7 +90,10 @@ const LATE_INCREMENTS: u8 = 7;
 /// time before which pins are released.
 const RETAINED_MARKS: u8 = 8;
 
-/// Precedes the tags 7 and 8.
+/// The tag of a closed register's void sums, a version vector.
+const VOID_SUMS: u8 = 10;
+
+/// Precedes the tags 7, 8 and 10.
 const NO_DOT: Dot = Dot { actor: Actor(0), at: Timestamp(0) };
 
 /// Serialises the siblings of a record that does not have format 1.
@@ -96,12 +101,15 @@ struct EncodedSiblings<'a>(&'a Parts);
 
 impl Serialize for EncodedSiblings<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Parts { siblings, fields, register, late, retained, .. } = self.0;
-        let has_parts = [register.is_some(), late.is_some(), !retained.is_empty()];
+        let Parts { siblings, fields, register, void_sums, late, retained, .. } = self.0;
+        let has_parts = [register.is_some(), void_sums.is_some(), late.is_some(), !retained.is_empty()];
         let elements = siblings.live.len() + has_parts.map(usize::from).iter().sum::<usize>();
         let mut list = serializer.serialize_seq(Some(elements))?;
         if let Some(Register { promised, accepted, closed }) = register {
             list.serialize_element(&(dot_of(*promised), REGISTER, accepted.map(dot_of), closed.map(dot_of)))?;
+        }
+        if let Some(void_sums) = void_sums {
+            list.serialize_element(&(NO_DOT, VOID_SUMS, void_sums))?;
         }
         if let Some(LateIncrements { sums, counting }) = late.as_deref() {
             let counting = counting.as_ref().map(|counting| (&counting.base, counting.included));
@@ -180,6 +188,7 @@ pub(super) struct DecodedParts {
 enum Element {
     Sibling(DecodedSibling),
     Register(Register),
+    VoidSums(Box<VersionVector>),
     LateIncrements(Box<LateIncrements>),
     /// `live` is still empty, and the list has an element for each sibling.
     RetainedMarks(Box<(Vec<Option<OperationId>>, RetainedMarks)>),
@@ -190,9 +199,10 @@ impl Element {
     fn rank(&self) -> u8 {
         match self {
             Element::Register(_) => 0,
-            Element::LateIncrements(_) => 1,
-            Element::RetainedMarks(_) => 2,
-            Element::Sibling(_) => 3,
+            Element::VoidSums(_) => 1,
+            Element::LateIncrements(_) => 2,
+            Element::RetainedMarks(_) => 3,
+            Element::Sibling(_) => 4,
         }
     }
 }
@@ -209,8 +219,9 @@ impl TryFrom<DecodedParts> for Record {
 
     fn try_from(decoded: DecodedParts) -> Result<Record, Self::Error> {
         let DecodedParts { epoch, context, siblings: mut elements, operations } = decoded;
-        let mut is_canonical =
-            elements.windows(2).all(|pair| pair[0].rank() < pair[1].rank() || pair[0].rank() == 3);
+        let mut is_canonical = elements
+            .windows(2)
+            .all(|pair| pair[0].rank() < pair[1].rank() || matches!(pair[0], Element::Sibling(_)));
         is_canonical &= elements.is_sorted_by_key(Element::rank);
         let siblings = SiblingSet { context, live: ShortList::default() };
         let mut parts = Parts { epoch, siblings, operations, ..Parts::default() };
@@ -218,6 +229,7 @@ impl TryFrom<DecodedParts> for Record {
         for element in elements.drain(..) {
             match element {
                 Element::Register(register) => parts.register = Some(register),
+                Element::VoidSums(void_sums) => parts.void_sums = Some(void_sums),
                 Element::LateIncrements(late) => parts.late = Some(late),
                 Element::RetainedMarks(both) => {
                     (operations_of_siblings, parts.retained) = (Some(both.0), both.1)
@@ -233,6 +245,8 @@ impl TryFrom<DecodedParts> for Record {
         if let Some(operations) = operations_of_siblings {
             is_canonical &= parts.restore_live_marks(&operations);
         }
+        let is_closed = parts.register.is_some_and(|register| register.closed.is_some());
+        is_canonical &= parts.void_sums.as_ref().is_none_or(|void| is_closed && !void.is_empty());
         is_canonical &= parts.late.as_ref().is_none_or(|late| {
             parts.register.is_some_and(|register| register.accepted.is_some())
                 && late.sums.is_sorted_by(|a, b| a.0 < b.0)
@@ -296,6 +310,9 @@ impl<'de> Visitor<'de> for ElementVisitor {
             let (promised, accepted) = (ballot_of(dot), accepted.map(ballot_of));
             let closed = closed.map(ballot_of);
             return Ok(Element::Register(Register { promised, accepted, closed }));
+        }
+        if kind == VOID_SUMS && dot == NO_DOT {
+            return Ok(Element::VoidSums(fields.next_element()?.ok_or_else(cut_off)?));
         }
         if kind == LATE_INCREMENTS && dot == NO_DOT {
             let sums = fields.next_element()?.ok_or_else(cut_off)?;

@@ -13,6 +13,10 @@
 //! Like an atomic increment, a late one keeps the value's TTL (`late_increment_with_a_ttl`). To outlive the value, it would
 //! have to be a sibling, which would block conditional writes. If it arrives after the value has expired, it counts from
 //! zero (`increment_after_expiry`).
+//!
+//! When tombstone GC closes a deleted register, its sums become *void*. A replica that has missed the closing still has
+//! them, and the key's next first state would count them again. So the closed record names them, and every merge drops
+//! them (`sums_of_a_closed_register`).
 
 use super::counter::{PartialSum, number_put};
 use super::{Parts, Record};
@@ -47,13 +51,11 @@ impl LateIncrements {
         self.counting.as_ref().map_or(0, |counting| self.total().saturating_sub(counting.included))
     }
 
-    fn merge(&mut self, sums: &[(Dot, PartialSum)]) {
-        for (dot, sum) in sums {
-            match self.sums.binary_search_by_key(dot, |(dot, _)| *dot) {
-                Ok(at) => self.sums[at].1 = self.sums[at].1.max(*sum),
-                Err(_) if self.counting.as_ref().is_some_and(|counting| counting.base.covers(*dot)) => {}
-                Err(at) => self.sums.insert(at, (*dot, *sum)),
-            }
+    fn merge(&mut self, dot: Dot, sum: PartialSum) {
+        match self.sums.binary_search_by_key(&dot, |(dot, _)| *dot) {
+            Ok(at) => self.sums[at].1 = self.sums[at].1.max(sum),
+            Err(_) if self.counting.as_ref().is_some_and(|counting| counting.base.covers(dot)) => {}
+            Err(at) => self.sums.insert(at, (dot, sum)),
         }
     }
 }
@@ -82,19 +84,29 @@ impl Parts {
             .collect()
     }
 
-    /// Merges the sums of a record whose plain values or older state this state replaces.
-    pub(super) fn merge_late_sums(&mut self, sums: &[(Dot, PartialSum)]) {
+    /// Merges the sums of a record whose plain values or older state this state replaces. Then drops the void sums.
+    pub(super) fn merge_late_sums(&mut self, sums: &[(Dot, PartialSum)], void: Option<&VersionVector>) {
+        let is_void = |dot: Dot| void.is_some_and(|void| void.covers(dot));
+        if let Some(LateIncrements { sums, counting }) = self.late.as_deref_mut() {
+            for (_, sum) in sums.extract_if(.., |(dot, _)| is_void(*dot)) {
+                // This state follows the closed one, which included all of its sums.
+                if let Some(counting) = counting {
+                    counting.included -= i128::from(sum.total);
+                }
+            }
+        }
+        self.late.take_if(|late| **late == LateIncrements::default());
         planted!(LateIncrementsDropped => return);
-        if !sums.is_empty() {
-            self.late.get_or_insert_default().merge(sums);
+        for (dot, sum) in sums.iter().filter(|(dot, _)| !is_void(*dot)) {
+            self.late.get_or_insert_default().merge(*dot, *sum);
         }
     }
 
-    /// Removes the sums of a register that GC has closed. Its last state included all of them.
-    pub(super) fn forget_late_sums(&mut self) {
-        let counting = self.late.take().and_then(|late| late.counting);
-        let counting = counting.map(|counting| Counting { included: 0, ..counting });
-        self.late = counting.is_some().then(|| Box::new(LateIncrements { sums: Vec::new(), counting }));
+    /// The record's void sums, and these.
+    pub(super) fn void_sums_with(&self, more: impl Iterator<Item = Dot>) -> Option<Box<VersionVector>> {
+        let mut void = self.void_sums.clone();
+        more.for_each(|dot| void.get_or_insert_default().note(dot));
+        void
     }
 
     /// Called on the plain values from which a register's first state is built.

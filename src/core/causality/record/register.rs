@@ -309,6 +309,7 @@ impl Record {
         let before = self.clone();
         let promised = self.promised().max(other.promised());
         let closed = self.closed().max(other.closed());
+        let void_sums = self.parts.void_sums_with(other.parts.void_sums.iter().flat_map(|void| void.iter()));
         let epoch = self.epoch().max(other.epoch());
         let state_of = |record: &Record| record.accepted().filter(|ballot| Some(*ballot) > closed);
         let accepted = state_of(self).max(state_of(other));
@@ -317,18 +318,12 @@ impl Record {
             self.merge(&other.plain_part());
         } else {
             let (newer, older) = if state_of(self) < accepted { (other, &before) } else { (&before, other) };
-            // A state that has missed the closing is void, or was built on a void one. Its sums belong to the closed
-            // register, and a new first state would count them again.
-            let has_void_sums = |record: &Record| record.accepted().is_some() && record.closed() < closed;
-            let sums = if has_void_sums(older) { Vec::new() } else { older.parts.open_sums() };
+            let sums = older.parts.open_sums();
             self.parts = Arc::clone(&newer.parts);
-            let parts = Arc::make_mut(&mut self.parts);
-            if has_void_sums(newer) {
-                parts.forget_late_sums();
-            }
-            parts.merge_late_sums(&sums);
+            Arc::make_mut(&mut self.parts).merge_late_sums(&sums, void_sums.as_deref());
         }
         let parts = Arc::make_mut(&mut self.parts);
+        parts.void_sums = void_sums;
         parts.register = promised.map(|promised| Register { promised, accepted, closed });
         parts.epoch = epoch;
         *self != before
@@ -340,7 +335,8 @@ impl Record {
             return Record::default();
         }
         let mut plain = self.clone();
-        Arc::make_mut(&mut plain.parts).register = None;
+        let parts = Arc::make_mut(&mut plain.parts);
+        (parts.register, parts.void_sums) = (None, None);
         plain
     }
 }
@@ -350,7 +346,8 @@ impl Parts {
     pub(super) fn close_register(&mut self, epoch: GcEpoch) {
         let closed = self.register.map(|register| register.promised);
         let register = self.register.map(|register| Register { accepted: None, closed, ..register });
-        *self = Parts { epoch: epoch.max(self.epoch), register, ..Parts::default() };
+        let void_sums = self.void_sums_with(self.open_sums().into_iter().map(|(dot, _)| dot));
+        *self = Parts { epoch: epoch.max(self.epoch), register, void_sums, ..Parts::default() };
     }
 
     /// Plain writes through two nodes can have the same timestamp, and therefore the same version. A client

@@ -3,6 +3,7 @@
 use super::*;
 use crate::codec;
 
+mod closings;
 mod counters;
 mod maps;
 mod pins;

@@ -7,20 +7,20 @@ use crate::consensus::Ballot;
 use crate::id::GcEpoch;
 use crate::rng::Rng;
 
-const NOW: WallTime = WallTime(1_000);
+pub(super) const NOW: WallTime = WallTime(1_000);
 
-fn ballot(round: u64) -> Ballot {
+pub(super) fn ballot(round: u64) -> Ballot {
     Ballot { round, actor: Actor(round % 3) }
 }
 
-fn write(condition: Condition, value: &str, number: u64) -> ConditionalWrite {
+pub(super) fn write(condition: Condition, value: &str, number: u64) -> ConditionalWrite {
     let value = Some(Bytes::copy_from_slice(value.as_bytes()));
     let (guard, operation) = (Guard::Condition(condition), operation(number));
     ConditionalWrite { is_keyed: false, guard, value, expires: None, operation, is_retry: false }
 }
 
 /// Runs one ballot against a majority that holds `record`.
-fn decide(record: &Record, round: u64, write: &ConditionalWrite) -> (Record, Decision) {
+pub(super) fn decide(record: &Record, round: u64, write: &ConditionalWrite) -> (Record, Decision) {
     let promised = record.merged(&Record::promise(ballot(round), GcEpoch::default()));
     let (state, decision) = promised.next_state(ballot(round), Some(write), NOW);
     (promised.merged(&state), decision.unwrap())
@@ -213,27 +213,29 @@ fn records(seed: u64) -> Vec<Record> {
     known
 }
 
-#[test]
-fn merges_of_registers_are_joins() {
-    for seed in 0..40 {
-        let records = records(seed);
-        for a in &records {
-            let bytes = codec::encode(a);
-            assert_eq!(a.encoded_len(), bytes.len() as u64);
-            assert_eq!(&codec::decode::<Record>(&bytes).unwrap(), a);
-            for b in records.iter().step_by(3) {
-                let join = a.merged(b);
-                assert_eq!(join, b.merged(a), "commutativity");
-                assert_eq!(a.clone().merge(b), join != *a, "merge reports whether it changed anything");
-                assert_eq!(a.includes(b), join == *a);
-                assert_eq!(join.merged(b), join, "absorption");
-                assert!(join.promised() >= a.promised() && join.accepted() >= a.accepted());
-                for c in records.iter().step_by(5) {
-                    assert_eq!(join.merged(c), a.merged(&b.merged(c)), "associativity");
-                }
+/// Checks the merge laws on a sample of these records. `has_law` says which triples must merge associatively.
+pub(super) fn assert_are_joins(records: &[Record], has_law: impl Fn([&Record; 3]) -> bool) {
+    for a in records {
+        let bytes = codec::encode(a);
+        assert_eq!(a.encoded_len(), bytes.len() as u64);
+        assert_eq!(&codec::decode::<Record>(&bytes).unwrap(), a);
+        for b in records.iter().step_by(records.len().div_ceil(9)) {
+            let join = a.merged(b);
+            assert_eq!(join, b.merged(a), "commutativity");
+            assert_eq!(a.clone().merge(b), join != *a, "merge reports whether it changed anything");
+            assert_eq!(a.includes(b), join == *a);
+            assert_eq!(join.merged(b), join, "absorption");
+            assert!(join.promised() >= a.promised() && join.accepted().max(join.closed()) >= a.accepted());
+            for c in records.iter().step_by(records.len().div_ceil(6)).filter(|c| has_law([a, b, c])) {
+                assert_eq!(join.merged(c), a.merged(&b.merged(c)), "associativity");
             }
         }
     }
+}
+
+#[test]
+fn merges_of_registers_are_joins() {
+    (0..40).for_each(|seed| assert_are_joins(&records(seed), |_| true));
 }
 
 /// An unconditional step of an atomic update.
@@ -316,21 +318,6 @@ fn delete_discards_late_increments_only_if_it_finds_a_value() {
     assert!(keeps_counting(&register(Some(NOW)), Guard::Condition(Condition::Absent)));
     assert!(keeps_counting(&absent(), Guard::Atomic(Expected::Revision(absent().revision_at(NOW)))));
     assert!(!keeps_counting(&register(None), Guard::Condition(Condition::Version(7))));
-}
-
-#[test]
-fn sums_of_a_closed_register_do_not_join_its_next_first_state() {
-    let counter = after(&absent(), Put { kind: PutKind::Increment(2), base: None, ..put(&[], dot_a(1), "") });
-    let delete = ConditionalWrite { value: None, ..write(Condition::Value("2".into()), "", 1) };
-    let (deleted, _) = decide(&counter, 7, &delete);
-    let mut closed = deleted.clone();
-    std::sync::Arc::make_mut(&mut closed.parts).close_register(GcEpoch(1));
-    let (unaware, _) = decide(&deleted, 8, &write(Condition::Absent, "10", 2));
-    let (restarted, _) = decide(&closed, 9, &write(Condition::Absent, "20", 3));
-    for other in [unaware.merged(&closed), closed.merged(&unaware), unaware] {
-        assert_eq!(restarted.merged(&other), restarted);
-        assert_eq!(other.merged(&restarted), restarted);
-    }
 }
 
 /// Directories up to format 11 hold such registers.
