@@ -25,7 +25,6 @@ pub use self::file::{Header, Summary};
 pub use self::restore::{RestoreOptions, Restored, Verdict};
 use crate::batches::KEYS_MAX;
 use crate::files;
-use crate::leases::is_marked;
 use crate::{Error, Progress};
 
 /// The maximum number of files in a chain, which is a full backup and the incremental backups after it. Once
@@ -210,8 +209,7 @@ impl BackupOptions {
                 let unread = |error| {
                     format!("no backup was made: cannot read key {}: {error}", text::shown(&pair.key, false))
                 };
-                let mut record = Record::from(&reading.map_err(unread).map_err(Error::Failed)?);
-                record.values.retain(|item| item.field.is_some() || !is_marked(&item.value));
+                let record = Record::from(&reading.map_err(unread).map_err(Error::Failed)?);
                 let present = Some(&record).filter(|record| !record.values.is_empty());
                 keys += u64::from(present.is_some());
                 if present != pair.saved.as_ref() {

@@ -14,7 +14,6 @@ use starling_client::{Client, List, ReadError, Reading};
 use starling_text::map::FieldJson;
 use starling_text::{self as text, Text, to_line};
 
-use crate::leases::is_marked;
 use crate::{Error, NAMED_KEYS_MAX, Progress, files};
 
 /// A line of the export. For `import`, it has exactly one of `value`, `values` and `fields`.
@@ -198,7 +197,7 @@ impl Exporter<'_> {
             if count % PROGRESS_KEYS == 0 {
                 self.progress.status(format!("{keys} keys"));
             }
-            if !reading.is_map() && reading.values().iter().all(|value| is_marked(value)) {
+            if reading.is_lease() {
                 leases += 1;
                 continue;
             }

@@ -1,7 +1,5 @@
 //! The limits of [bulk inserts](starling_core::wire::insert), which import and restore use for new keys.
 
-use crate::leases::is_marked;
-
 /// The number of inserts in flight, so that the nodes can process some while others are being synced.
 pub(crate) const INSERTS_IN_FLIGHT: usize = 4;
 
@@ -14,5 +12,5 @@ const RECORD_BYTES_MAX: usize = 4 << 10;
 
 /// Whether a plain value without a TTL may be inserted in bulk.
 pub(crate) fn is_insertable(key: &[u8], value: &[u8]) -> bool {
-    key.len() + value.len() <= RECORD_BYTES_MAX && !is_marked(value)
+    key.len() + value.len() <= RECORD_BYTES_MAX
 }

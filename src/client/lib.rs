@@ -70,8 +70,6 @@ pub use requests::conditional_put::ConditionalPut;
 pub use requests::delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
 pub use requests::get::Get;
 pub use requests::get_many::GetMany;
-#[doc(hidden)]
-pub use requests::held_lease;
 pub use requests::lease::{Acquired, Lease};
 pub use requests::list::{KeyPage, List};
 pub use requests::map::{FieldValue, Map};

@@ -7,7 +7,6 @@ pub(crate) mod conditional_put;
 pub(crate) mod delete_prefix;
 pub(crate) mod get;
 pub(crate) mod get_many;
-pub mod held_lease;
 mod idempotent_update;
 pub(crate) mod insert;
 pub(crate) mod inspect;

@@ -168,7 +168,7 @@ fn spool_error(error: io::Error) -> Error {
 
 /// Deleting a lease would let a second client acquire it while the first still holds it.
 fn delete_unless_lease(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {
-    if !value::may_be_held_lease(entry) {
+    if !entry.is_lease() {
         entry.delete();
     }
     Ok(Reply::OK)

@@ -1,6 +1,6 @@
 //! The stored format of Redis values. Backups contain it, so it must stay readable.
 //!
-//! A string is stored unchanged, unless it could be mistaken for something else. Those strings, and all
+//! A string is stored unchanged, unless it starts like an envelope. Those strings, and all
 //! collections, are wrapped in an envelope:
 //!
 //! ```text
@@ -13,12 +13,8 @@
 //!
 //! Each item of a collection is preceded by its length in 32 bits. Numbers are big-endian. The byte after the
 //! magic is the version of the format that introduced the type, so older gateways can read the older types.
-//!
-//! Native leases are recognised by how their value ends, and backups and `FLUSHDB` skip them. The final zero
-//! byte ensures that an envelope never ends like a lease.
 
 use bytes::Bytes;
-use starling_client::held_lease::{before_nonce, holder};
 use starling_client::{AtomicEntry, WriteError};
 
 use crate::error::{Error, Result};
@@ -93,8 +89,7 @@ pub(crate) fn read_string(entry: &AtomicEntry) -> Result<Option<Bytes>> {
 }
 
 pub(crate) fn encode_string(string: Bytes) -> Result<Bytes> {
-    let is_ambiguous = string.starts_with(MAGIC) || before_nonce(&string).is_some();
-    check_size(if is_ambiguous {
+    check_size(if string.starts_with(MAGIC) {
         envelope(Type::String, string.len(), |output| output.extend_from_slice(&string))
     } else {
         string
@@ -123,11 +118,6 @@ pub(crate) fn write_collection(
         entry.set(check_size(envelope(kind, length, fill))?);
     }
     Ok(())
-}
-
-/// Whether a native client may hold this key as a lease. Never true of a value that the gateway encoded.
-pub(crate) fn may_be_held_lease(entry: &AtomicEntry) -> bool {
-    entry.expires().is_some() && entry.value().is_some_and(|value| holder(value).is_some())
 }
 
 fn envelope(kind: Type, length: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Bytes {
@@ -181,22 +171,17 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_stored_unchanged_unless_they_look_like_a_hash_or_a_lease() {
-        for string in [&b""[..], b"text", b"\xff\xc0starling"] {
+    fn strings_are_stored_unchanged_unless_they_look_like_an_envelope() {
+        let wrapped = |string: &[u8]| [&b"\xff\xc0starling-redis\x01s"[..], string, b"\0"].concat();
+        for string in [&b""[..], b"text", b"\xff\xc0starling", LEASE, b"alice 0123456789abcdef"] {
             assert_eq!(encode_string(string.into()).unwrap(), string);
+            // Earlier releases wrapped a string that ends like a lease.
+            assert_eq!(read_string(&entry(&wrapped(string))), Ok(Some(string.into())));
         }
-        for string in [STORED_HASH, MAGIC, LEASE, b"alice 0123456789abcdef"] {
-            let stored = encode_string(string.into()).unwrap();
-            assert_eq!(stored, [b"\xff\xc0starling-redis\x01s", string, b"\0"].concat());
-            assert_eq!(read_string(&entry(&stored)), Ok(Some(string.into())));
-            assert!(!may_be_held_lease(&entry(&stored)));
+        for string in [STORED_HASH, MAGIC] {
+            assert_eq!(encode_string(string.into()).unwrap(), wrapped(string));
+            assert_eq!(read_string(&entry(&wrapped(string))), Ok(Some(string.into())));
         }
-    }
-
-    #[test]
-    fn last_field_cannot_make_a_hash_look_like_a_lease() {
-        assert!(may_be_held_lease(&entry(LEASE)));
-        assert!(!may_be_held_lease(&entry(&written(Type::Hash, [&b"field"[..], LEASE]))));
     }
 
     #[test]

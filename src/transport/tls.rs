@@ -47,8 +47,8 @@ impl Protocol {
     #[must_use]
     pub fn alpn(self) -> &'static str {
         match self {
-            Protocol::Peer => "starling-peer/3",
-            Protocol::Client => "starling-client/3",
+            Protocol::Peer => "starling-peer/4",
+            Protocol::Client => "starling-client/4",
         }
     }
 

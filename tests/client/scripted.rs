@@ -355,6 +355,7 @@ pub(crate) fn found(siblings: &[Sibling]) -> Answer {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        is_lease: false,
         revision: None,
         fields: Vec::new(),
     })

@@ -272,7 +272,7 @@ fn old_release_refuses_an_upgraded_directory() {
     let mut node = cluster.start_old(0, &[]);
     eventually("the node exits", || node.child.try_wait().unwrap().is_some());
     assert!(
-        node.child.wait().unwrap().code() == Some(1) && node.log().contains("has format 14"),
+        node.child.wait().unwrap().code() == Some(1) && node.log().contains("has format 15"),
         "{}",
         node.log()
     );

@@ -234,6 +234,10 @@ impl Sample {
             let (code, why) = if self.format == 8 { (125, "not a lease") } else { (4, "held by worker") };
             Place::new().run(&lease).failed(code, why);
         }
+        if self.format >= 10 && self.is_golden {
+            let is_lease = |key| wait(self.client.get(key)).unwrap().is_lease();
+            assert!(is_lease("job") && !is_lease("job-copy"));
+        }
         if self.format >= 11 {
             wait(self.client.map("cart").put("eggs", "6")).unwrap();
             wait(self.client.map("cart").remove("salt")).unwrap();

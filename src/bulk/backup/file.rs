@@ -65,7 +65,7 @@ pub struct Summary {
     checksum: String,
 }
 
-/// A key and its values, as clients see them.
+/// A key and its values, as clients see them. A lease has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: Bytes,
@@ -75,7 +75,8 @@ pub(super) struct Record {
 
 impl From<&Reading> for Record {
     fn from(reading: &Reading) -> Record {
-        Record { key: reading.key().clone(), values: reading.items() }
+        let values = if reading.is_lease() { Vec::new() } else { reading.items() };
+        Record { key: reading.key().clone(), values }
     }
 }
 

@@ -226,10 +226,7 @@ impl RestoreOptions {
     ) -> Result<Verdict, Problem> {
         let mut saved = pair.saved.clone().map_or_else(Vec::new, |record| record.values);
         saved.retain(|item| item.expires.is_none_or(|at| at > client.node_time()));
-        // Only backups of format 1 contain leases.
-        let is_lease =
-            |item: &Item| item.field.is_none() && is_saved_lease(&item.value, item.expires.is_some());
-        if header.format == 1 && saved.iter().any(is_lease) {
+        if header.format == 1 && saved.iter().any(is_saved_lease) {
             return Ok(Verdict::Lease);
         }
         let (verdict, repetition) = match (self.verdict(pair, &saved, reading), inserted, &saved[..]) {
@@ -242,7 +239,7 @@ impl RestoreOptions {
         };
         // Leave a held lease alone. A lease that someone acquires after our read is safe too: acquiring it
         // makes the key a register (a CAS key), which rejects our write because its context is stale.
-        if verdict != Verdict::Equal && reading.may_be_held_lease() {
+        if verdict != Verdict::Equal && reading.is_lease() {
             return if saved.is_empty() {
                 Ok(Verdict::Lease)
             } else {

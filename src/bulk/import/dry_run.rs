@@ -9,7 +9,6 @@ use super::load::{Job, Loaded};
 use super::record::KeyValue;
 use super::report::Report;
 use super::{Importer, Input, Summary, TICK_INTERVAL, unreadable};
-use crate::leases::is_marked;
 use crate::{Error, Progress};
 
 /// How many records a dry run shows.
@@ -60,13 +59,7 @@ impl Importer {
 }
 
 fn outcome(pair: &KeyValue) -> Loaded {
-    if pair.expires.is_some_and(|at| at <= SystemTime::now()) {
-        Loaded::Expired
-    } else if is_marked(&pair.value) {
-        Loaded::Lease
-    } else {
-        Loaded::Written
-    }
+    if pair.expires.is_some_and(|at| at <= SystemTime::now()) { Loaded::Expired } else { Loaded::Written }
 }
 
 fn is_too_large(pair: &KeyValue) -> bool {

@@ -13,7 +13,7 @@ use starling_core::wire::client::{Code, Level};
 
 use super::queue::JobQueue;
 use super::record::KeyValue;
-use crate::leases::{HELD, is_marked};
+use crate::leases::HELD;
 use crate::siblings;
 
 /// A record to be loaded.
@@ -87,8 +87,6 @@ pub(super) enum Loaded {
     Unchanged,
     /// Skipped, because the value has expired.
     Expired,
-    /// Skipped, because writing it would create a lease that nobody holds.
-    Lease,
 }
 
 /// Why a record was not loaded, or its write was not confirmed.
@@ -257,7 +255,7 @@ impl Worker {
         if doubt.is_none() && siblings::is_stored(reading, &items) {
             return Ok(Loaded::Unchanged);
         }
-        if reading.may_be_held_lease() {
+        if reading.is_lease() {
             return Err((Code::BadRequest, HELD.to_owned()));
         }
         *doubt = Some(Doubt::Put);
@@ -269,9 +267,6 @@ impl Worker {
     async fn try_load(&self, Job { pair, doubt, .. }: &mut Job) -> Result<Option<Loaded>, (Code, String)> {
         if pair.expires.is_some_and(|moment| moment <= SystemTime::now()) {
             return Ok(Some(Loaded::Expired));
-        }
-        if is_marked(&pair.value) {
-            return Ok(Some(Loaded::Lease));
         }
         let reading = self.client.get(&pair.key).await.map_err(|error| {
             let (ReadError::Unavailable(problem) | ReadError::Refused(problem)) = error;
@@ -285,7 +280,7 @@ impl Worker {
         let is_there = [pair.value.clone()] == reading.values()
             && reading.expires() == pair.expires
             && reading.siblings().iter().all(|sibling| sibling.value.is_some());
-        if !is_there && reading.may_be_held_lease() {
+        if !is_there && reading.is_lease() {
             return Err((Code::BadRequest, HELD.to_owned()));
         }
         let mut put = self.client.put_with(reading.context(), pair.value.clone()).even_a_counter().w(self.w);

@@ -17,8 +17,6 @@ pub struct Summary {
     pub unchanged: u64,
     /// Records that were skipped because they have expired.
     pub expired: u64,
-    /// Records that were skipped because they are leases.
-    pub leases: u64,
     pub failed: u64,
     pub malformed: u64,
     /// Records that were refused because an earlier one has the same key and another value.
@@ -117,12 +115,6 @@ impl<'a> Report<'a> {
                     Loaded::Written => self.summary.written += 1,
                     Loaded::Unchanged => self.summary.unchanged += 1,
                     Loaded::Expired => self.summary.expired += 1,
-                    Loaded::Lease => {
-                        self.summary.leases += 1;
-                        if self.summary.leases <= MESSAGES_MAX {
-                            self.print(&format!("line {}: skipped as a lease", finished.line));
-                        }
-                    }
                 }
             }
             Err(why) => {

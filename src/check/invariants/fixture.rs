@@ -208,6 +208,7 @@ pub fn promised(record: &Record, number: u64) -> Record {
 /// The register's next state when `value` is written under ballot `number`.
 pub fn voted(record: &Record, number: u64, value: u64) -> Record {
     let write = ConditionalWrite {
+        is_lease: false,
         guard: Guard::Unchanged(record.context().clone()),
         value: Some(WriteId(value).to_value()),
         expires: None,

@@ -28,7 +28,7 @@ use crate::requests::session::Session;
 Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \
 and \"value\", either one per line or in an array. If a table has a header row, the columns named key and \
 value are used, in any order. In JSON, a value that is an object or an array is stored as its text. A column \
-or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records and leases are \
+or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records are \
 skipped.
 
 Lines that are malformed, or that would lose data or be misread, are reported by line number and not stored, \
@@ -295,9 +295,6 @@ fn exceptions_text(summary: &Summary) -> String {
     let mut summary_text = String::new();
     if summary.expired > 0 {
         summary_text += &format!("; {} skipped as expired", summary.expired);
-    }
-    if summary.leases > 0 {
-        summary_text += &format!("; {} leases skipped", summary.leases);
     }
     if summary.failed > 0 {
         summary_text += &format!("; {} not loaded", summary.failed);

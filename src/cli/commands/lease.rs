@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_client::{Acquired, Client, Code, Found, Lease, WriteError};
+use starling_core::causality::lease_holder;
 use starling_job::POLL_INTERVAL;
 use starling_job::lease::{GRACE_DEFAULT, Job, JobOptions};
 use starling_job::process_table::Process;
@@ -151,10 +152,7 @@ impl LeaseArgs {
                     "was granted too late to use it".to_owned()
                 }
                 Ok(Acquired::Taken(found))
-                    if found
-                        .values
-                        .iter()
-                        .any(|value| starling_client::held_lease::holder(value).is_none()) =>
+                    if found.values.iter().any(|value| lease_holder(value).is_none()) =>
                 {
                     let why = format!("{} holds a value that is not a lease: choose another name", self.name);
                     return Err(Failure::Failed(why));
@@ -239,7 +237,7 @@ impl LeaseArgs {
 }
 
 fn holder_of(found: &Found) -> String {
-    let holder = found.values.first().and_then(|value| starling_client::held_lease::holder(value));
+    let holder = found.values.first().and_then(|value| lease_holder(value));
     holder.map_or("someone else".to_owned(), |holder| {
         String::from_utf8_lossy(holder).escape_debug().to_string()
     })

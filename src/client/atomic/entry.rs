@@ -18,6 +18,8 @@ pub struct AtomicEntry {
     value: Option<Bytes>,
     expires: Option<WallTime>,
     now: WallTime,
+    /// The stored value, if it is a lease.
+    lease: Option<Bytes>,
     /// The revision of the stored state that the entry started from, if it has a value or a tombstone.
     pub(crate) revision: Option<Revision>,
     pub(crate) is_changed: bool,
@@ -30,12 +32,21 @@ impl AtomicEntry {
     #[must_use]
     pub fn new(value: Option<Bytes>, expires: Option<WallTime>, now: WallTime) -> AtomicEntry {
         let expires = expires.filter(|_| value.is_some());
-        AtomicEntry { value, expires, now, revision: None, is_changed: false, has_siblings: false }
+        AtomicEntry {
+            value,
+            expires,
+            now,
+            lease: None,
+            revision: None,
+            is_changed: false,
+            has_siblings: false,
+        }
     }
 
     pub(crate) fn of(snapshot: &Snapshot, now: WallTime) -> AtomicEntry {
         let revision = snapshot.is_written().then_some(snapshot.revision);
         AtomicEntry {
+            lease: snapshot.is_lease.then(|| snapshot.value.clone()).flatten(),
             revision,
             has_siblings: snapshot.has_siblings,
             ..AtomicEntry::new(snapshot.value.clone(), snapshot.expires, now)
@@ -68,6 +79,13 @@ impl AtomicEntry {
     #[must_use]
     pub fn value(&self) -> Option<&Bytes> {
         self.value.as_ref()
+    }
+
+    /// Within an update, returns whether the value is a held [lease](crate::Lease).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_lease(&self) -> bool {
+        self.expires.is_some() && self.lease == self.value
     }
 
     /// Returns when the value expires, or `None` if it has no TTL or there is no value.

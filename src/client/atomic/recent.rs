@@ -63,7 +63,13 @@ mod tests {
     fn only_the_newest_writes_are_kept_and_not_for_long() {
         let (mut recent, now, value) =
             (RecentWrites::default(), Moment(0), Some(vec![0; VALUE_BYTES_MAX].into()));
-        let snapshot = Snapshot { value, expires: None, revision: Revision::UNWRITTEN, has_siblings: false };
+        let snapshot = Snapshot {
+            value,
+            expires: None,
+            revision: Revision::UNWRITTEN,
+            has_siblings: false,
+            is_lease: false,
+        };
         (0..3_000_u32).for_each(|key| recent.insert(&key.to_le_bytes(), &snapshot, now));
         let mut take = |key: u32, now| recent.take(&key.to_le_bytes(), now);
         assert_eq!([take(900, now), take(2_999, now + AGE_MAX)], [None, None]);

@@ -31,6 +31,7 @@ pub(crate) struct Snapshot {
     pub(crate) revision: Revision,
     /// Whether the key has other values besides `value`, its newest.
     pub(crate) has_siblings: bool,
+    pub(crate) is_lease: bool,
 }
 
 impl Snapshot {
@@ -91,12 +92,16 @@ impl Updater {
                     expires: found.expires,
                     revision,
                     has_siblings: found.values.len() > 1,
+                    is_lease: found.is_lease,
                 })
             }
             None => {
-                let Replace { value, expires, .. } = request;
+                let Replace { expected, value, expires, .. } = request;
+                let is_lease = expected != Expected::Anything
+                    && expires.is_some()
+                    && self.snapshot.as_ref().is_some_and(|before| before.is_lease && before.value == value);
                 let revision = response.dot.map(|dot| Revision::of_writes(&[(dot, value.is_some())]));
-                revision.map(|revision| Snapshot { value, expires, revision, has_siblings: false })
+                revision.map(|revision| Snapshot { value, expires, revision, has_siblings: false, is_lease })
             }
         };
         is_applied

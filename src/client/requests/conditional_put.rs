@@ -52,8 +52,14 @@ impl Client {
         condition: Condition,
         value: impl Into<Bytes>,
     ) -> ConditionalPut {
-        let mutation = Mutation::PutIf { condition, value: value.into(), expires: None };
+        let mutation = Mutation::PutIf { condition, value: value.into(), expires: None, is_lease: false };
         ConditionalPut(self.write(bytes_of(key), mutation))
+    }
+
+    /// Like [`put_if`](Client::put_if), for a value that is a lease.
+    pub(crate) fn put_lease_if(&self, key: &Bytes, condition: Condition, value: &Bytes) -> ConditionalPut {
+        let mutation = Mutation::PutIf { condition, value: value.clone(), expires: None, is_lease: true };
+        ConditionalPut(self.write(key.clone(), mutation))
     }
 
     /// Deletes a key only if `condition` holds. See [`put_if`](Client::put_if).

@@ -114,8 +114,7 @@ struct Doomed {
 impl Client {
     /// Deletes every key that begins with `prefix`, including counters and compare-and-set keys. A key that
     /// stores a currently held lease is kept, because deleting it would let a second client acquire the
-    /// lease. Leases are recognised by their shape, so any expiring value that ends in a space and 16 hex digits is
-    /// kept too; remove such a key with [`delete`](Client::delete).
+    /// lease.
     ///
     /// The deletion is not atomic. It reads each key first, and a value that is written after that read survives
     /// it. A counter, or a key with too many siblings, is read a second time, and deleted as it is then.
@@ -273,7 +272,7 @@ impl DeletePrefix {
         while let Some(reading) = readings.try_next().await.map_err(|error| error.problem().clone())? {
             match reading.bulk_entry(None) {
                 _ if reading.is_absent() => {}
-                _ if reading.may_be_held_lease() => group.leases.push(reading.context().key().clone()),
+                _ if reading.is_lease() => group.leases.push(reading.context().key().clone()),
                 Some(entry) => group.plain.push(entry),
                 None => group.rest.push(Doomed { context: reading.context().clone(), repeats: None }),
             }

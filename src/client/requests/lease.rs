@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use starling_core::causality::{Condition, OperationId};
+use starling_core::causality::{Condition, OperationId, lease_value};
 use starling_core::codec;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
@@ -96,13 +96,11 @@ pub(crate) async fn acquire(
         return Err(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) });
     }
     let asked = Asked::now(client);
-    // The nonce distinguishes this lease from earlier ones with the same holder.
     let nonce =
         operation.map_or_else(|| client.cluster.with_rng(|rng| rng.bits()), |operation| operation.nonce);
-    let holder =
-        Bytes::from([holder, Lease::MARKER.as_bytes(), format!(" {nonce:016x}").as_bytes()].concat());
+    let holder = lease_value(holder, nonce);
     let put =
-        client.put_if(&name, Condition::Absent, holder.clone()).ttl(ttl).deadline(deadline(client, ends_at));
+        client.put_lease_if(&name, Condition::Absent, &holder).ttl(ttl).deadline(deadline(client, ends_at));
     let put = if let Some(operation) = operation { put.idempotency_key(operation) } else { put };
     let version = match put.await {
         Ok(Decided::Done(receipt)) => receipt.version().unwrap_or_default(),
@@ -120,10 +118,6 @@ pub(crate) async fn acquire(
 }
 
 impl Lease {
-    /// Appended to the holder's name in the stored value, so that backups can tell leases from ordinary data.
-    #[doc(hidden)]
-    pub const MARKER: &str = " (starling-lease)";
-
     /// Returns the fencing token, which is higher than that of any earlier lease with this name. A holder may
     /// keep working without noticing that its lease has expired. The protected resource can guard against
     /// that by rejecting any token lower than the highest one it has seen.
@@ -155,7 +149,7 @@ impl Lease {
         let asked = Asked::now(&self.client);
         loop {
             let condition = Condition::Version(self.version);
-            let write = self.client.put_if(&self.name, condition, self.holder.clone()).ttl(self.ttl);
+            let write = self.client.put_lease_if(&self.name, condition, &self.holder).ttl(self.ttl);
             match write.deadline(deadline(&self.client, self.ends_at)).await? {
                 Decided::Done(receipt) => {
                     self.version = receipt.version().unwrap_or_default();

@@ -27,6 +27,7 @@ pub struct Reading {
     coordinator: NodeId,
     expires: Option<WallTime>,
     others_expire: Vec<Option<WallTime>>,
+    is_lease: bool,
     fields: Vec<FieldTag>,
 }
 
@@ -47,6 +48,7 @@ impl Reading {
             coordinator,
             expires: answer.expires,
             others_expire: answer.others_expire,
+            is_lease: answer.is_lease,
             fields: answer.fields,
         }
     }
@@ -95,6 +97,13 @@ impl Reading {
     #[must_use]
     pub fn is_map(&self) -> bool {
         !self.fields.is_empty()
+    }
+
+    /// Whether the key is a held [lease](crate::Lease).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_lease(&self) -> bool {
+        self.is_lease
     }
 
     /// Returns whether the key has no value.
@@ -169,6 +178,7 @@ impl From<Reading> for ReadAnswer {
             problem: None,
             expires: reading.expires,
             others_expire: reading.others_expire,
+            is_lease: reading.is_lease,
             revision: None,
             fields: reading.fields,
         }
@@ -197,6 +207,7 @@ mod tests {
             problem: None,
             expires: None,
             others_expire: Vec::new(),
+            is_lease: false,
             revision: None,
             fields: Vec::new(),
         };
@@ -225,6 +236,7 @@ mod tests {
             problem: None,
             expires: Some(WallTime(61_000)),
             others_expire: Vec::new(),
+            is_lease: false,
             revision: None,
             fields: Vec::new(),
         };

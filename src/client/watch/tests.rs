@@ -42,6 +42,7 @@ fn state(values: &[u64], context: &[u64]) -> ReadAnswer {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        is_lease: false,
         revision: None,
         fields: Vec::new(),
     }

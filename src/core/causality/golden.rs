@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::{
-    Applied, Change, ClusterSecret, ContextToken, Dot, MapTarget, MapWrite, OperationId, Operations, Put,
-    PutKind, Record, VersionVector,
+    Applied, Change, ClusterSecret, Compact, Condition, ConditionalWrite, ContextToken, Dot, Guard,
+    MapTarget, MapWrite, OperationId, Operations, Put, PutKind, Record, VersionVector, lease_value,
 };
 use crate::codec;
 use crate::consensus::Ballot;
-use crate::id::Actor;
+use crate::id::{Actor, GcEpoch};
 use crate::rng::Rng;
 use crate::time::{Timestamp, WallTime};
 
@@ -103,6 +103,28 @@ fn register_with_late_increment() -> Record {
     register.merged(&apply([adding(dot(1, 1_000), 5), adding(dot(1, 1_200), 2)]))
 }
 
+/// A register whose value has the form of a lease.
+fn lease_or_data(is_lease: bool) -> Record {
+    let write = ConditionalWrite {
+        guard: Guard::Condition(Condition::Absent),
+        value: Some(lease_value(b"n1", 0xabcd)),
+        expires: Some(WallTime(61_000)),
+        is_lease,
+        operation: OperationId { started: WallTime(1_000), nonce: 0xabcd_0001 },
+        is_retry: false,
+        is_keyed: false,
+    };
+    let ballot = Ballot { round: dot(2, 1_100).at.0, actor: Actor(2) };
+    Record::default().next_state(ballot, Some(&write), WallTime(1_100)).0
+}
+
+fn closed_register() -> Record {
+    let register = register_with_late_increment();
+    let (certified, epoch) = (register.hash(b"key"), GcEpoch(1));
+    let round = Compact { certified, epoch, writing: Vec::new(), marks_before: WallTime(0) };
+    Record::apply(&Change::Compact(round), Some(&register)).into_record().unwrap()
+}
+
 /// The put as a retry that has announced itself.
 fn retry(put: Put) -> Put {
     let mut base = Record::default();
@@ -168,6 +190,21 @@ fn records() {
             "record-late-increments",
             "A ballot of actor 2 has made a register of the counter 5, and actor 1 has since added 2. Since format 12.",
             register_with_late_increment(),
+        ),
+        (
+            "record-lease",
+            "A register with a lease until 61 s, encoded as any expiring value. Since format 5.",
+            lease_or_data(true),
+        ),
+        (
+            "record-not-a-lease",
+            "The same value as data has 11 in place of the 2. Since format 15.",
+            lease_or_data(false),
+        ),
+        (
+            "record-closed",
+            "GC has closed record-late-increments. A version vector after the tag 10 covers its sums. Since format 15.",
+            closed_register(),
         ),
         ("record-retried", "One operation with two attempts, by actors 1 and 2.", retried()),
         (

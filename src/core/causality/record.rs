@@ -19,6 +19,7 @@ mod encoding;
 mod expiry;
 mod hash;
 mod late_increments;
+mod lease;
 mod map;
 #[cfg(feature = "planted-bugs")]
 mod planted;
@@ -37,6 +38,7 @@ use encoding::DecodedParts;
 use expiry::Expiry;
 pub use hash::RecordHash;
 use late_increments::LateIncrements;
+pub use lease::{lease_holder, lease_value};
 pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
 pub use put::{Put, PutKind};
 pub use refusal::Refusal;
@@ -332,7 +334,7 @@ impl Record {
         parts.siblings.put(&put.context, Sibling { dot: put.dot, value: put.value().cloned() });
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
         parts.settle_marks();
-        let expiry = put.expires().map(|at| Expiry { dot: put.dot, at });
+        let expiry = put.expires().map(|at| Expiry::new(put.dot, at));
         planted!(ExpiryInherited if expiry.is_none() => let expiry = planted::inherit_expiry(parts, put.dot));
         parts.settle_expiries(expiry.as_slice());
         parts.settle_partial_sums(&[]);

@@ -359,6 +359,9 @@ pub struct ReadAnswer {
     pub expires: Option<WallTime>,
     /// When each of the other values expires; empty if none has a TTL.
     pub others_expire: Vec<Option<WallTime>>,
+    /// Whether the only value is a lease.
+    #[doc(hidden)]
+    pub is_lease: bool,
     /// The key's revision. Set only in the response to a [`Replace`].
     pub revision: Option<Revision>,
     /// Which of the values are map entries, sorted by dot.

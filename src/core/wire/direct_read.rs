@@ -98,6 +98,8 @@ pub struct Shown {
     pub expires: Option<WallTime>,
     /// When each of the other values expires.
     pub others_expire: Vec<Option<WallTime>>,
+    /// Whether the only value is a lease.
+    pub is_lease: bool,
 }
 
 /// Combines the replies for one key on the client, each with its [node](DirectReply::node) and [time](DirectReply::time).
@@ -117,7 +119,8 @@ pub fn agreed(states: impl IntoIterator<Item = (NodeId, Option<WallTime>, Held)>
         replies.push(node);
         (values, latest) = (values.or(shown), latest.max(time));
     }
-    let ((_, _, majority), Shown { values, deleted, context, expires, others_expire }) = (first?, values?);
+    let ((_, _, majority), Shown { values, deleted, context, expires, others_expire, is_lease }) =
+        (first?, values?);
     let is_live = others_expire.iter().chain([&expires]).flatten().all(|at| Some(*at) > latest);
     (is_live && replies.len() >= usize::from(majority)).then_some(ReadAnswer {
         available: true,
@@ -128,6 +131,7 @@ pub fn agreed(states: impl IntoIterator<Item = (NodeId, Option<WallTime>, Held)>
         problem: None,
         expires,
         others_expire,
+        is_lease,
         revision: None,
         fields: Vec::new(),
     })

@@ -77,7 +77,8 @@ fn write(mutation: Mutation) -> Request {
 
 fn writes() -> Vec<(&'static str, Request)> {
     let put = |context| Mutation::Put { value: "value".into(), context, expires: None };
-    let put_if = |condition, expires| Mutation::PutIf { condition, value: "value".into(), expires };
+    let put_if =
+        |condition, expires| Mutation::PutIf { condition, value: "value".into(), expires, is_lease: false };
     let delete = |context| Mutation::Delete { context };
     let overwrite = Replace::overwrite(Some("value".into()), Some(WallTime(9)));
     let (expected, reserve) = (Expected::Revision(revision()), Duration::from_millis(16));
@@ -193,6 +194,7 @@ fn read(expires: Option<WallTime>, others_expire: &[Option<WallTime>]) -> ReadAn
         problem: None,
         expires,
         others_expire: others_expire.to_vec(),
+        is_lease: false,
         revision: None,
         fields: Vec::new(),
     }

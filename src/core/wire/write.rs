@@ -107,6 +107,8 @@ pub enum Mutation {
         #[serde(deserialize_with = "SharedBytes::required")]
         value: Bytes,
         expires: Option<WallTime>,
+        /// Whether the write acquires or renews a lease.
+        is_lease: bool,
     },
     /// Compare-and-delete.
     DeleteIf { condition: Condition },
@@ -233,7 +235,7 @@ impl Mutation {
     #[must_use]
     pub fn conditional(value: Option<Bytes>, condition: Condition) -> Mutation {
         match value {
-            Some(value) => Mutation::PutIf { condition, value, expires: None },
+            Some(value) => Mutation::PutIf { condition, value, expires: None, is_lease: false },
             None => Mutation::DeleteIf { condition },
         }
     }

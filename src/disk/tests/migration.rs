@@ -59,7 +59,7 @@ fn samples_open_in_full_and_accept_writes() {
         disk.close().unwrap();
         let mut disk = open_verified(folder.path());
         assert!(disk.untrusted_slots().is_empty(), "format {format}");
-        assert_eq!((listed(&mut disk), disk.directory.format), (records + 1, 14));
+        assert_eq!((listed(&mut disk), disk.directory.format), (records + 1, 15));
         // Format 13 is not copied.
         assert_eq!(store_folders(folder.path()), [if format == 10 { "store-3" } else { "store-2" }]);
     }
@@ -74,7 +74,7 @@ fn interrupted_migration_resumes_and_copies_each_value_once() {
     for run in 1..=4 {
         let opened = Disk::open_with_interrupt(folder.path(), small_options(), || {}, || segments() == run);
         assert!(matches!(opened, Err(OpenError::Interrupted)), "{opened:?}");
-        assert_eq!(Directory::open(folder.path()).unwrap().format, 14);
+        assert_eq!(Directory::open(folder.path()).unwrap().format, 15);
     }
     // This one ends while the copy is being verified.
     interrupt(folder.path(), 20_000);

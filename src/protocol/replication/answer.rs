@@ -23,6 +23,7 @@ pub(super) fn shown(
     let record = record.as_ref();
     let values = record.map(Record::distinct_values).unwrap_or_default();
     let expiries = expiring.zip(record).map(|(stored, shown)| stored.expiries_of(&values, shown));
+    let is_lease = matches!((&values[..], expiring), ([only], Some(stored)) if stored.is_lease(only.dot));
     let mut others_expire = expiries.unwrap_or_default();
     // `values` is sorted by timestamp, so the last one is the newest.
     let expires = others_expire.pop().flatten();
@@ -38,6 +39,7 @@ pub(super) fn shown(
         problem: None,
         expires,
         others_expire,
+        is_lease,
         revision: None,
         fields: record.map(|record| record.field_tags().to_vec()).unwrap_or_default(),
     }

@@ -18,7 +18,7 @@ use crate::error::{Error, excerpt};
 use crate::limits::{REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::namespace::Namespace;
 use crate::resp::Reply;
-use crate::value::{self, Type};
+use crate::value::Type;
 
 const PAGE_KEYS: usize = 500;
 /// The estimated size of the values that one pipeline reads.
@@ -280,7 +280,7 @@ impl Copy {
             (Some(old), Some(new)) => old.0.abs_diff(new.0) <= EXPIRY_TOLERANCE_MS,
             (old, new) => old == new,
         };
-        if value::may_be_held_lease(entry) {
+        if entry.is_lease() {
             return Outcome::Skipped("the cluster's key holds a lease".to_owned());
         }
         if has_same_expiry && entry.value() == Some(&self.stored) && !entry.has_siblings() {

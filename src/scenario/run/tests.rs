@@ -67,6 +67,7 @@ impl ScenarioTarget for Forgetful {
                 problem: None,
                 expires: None,
                 others_expire: Vec::new(),
+                is_lease: false,
                 revision: None,
                 fields: Vec::new(),
             }),

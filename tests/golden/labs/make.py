@@ -132,6 +132,10 @@ def write_to_all_nodes():
     if FORMAT >= 13:
         # A counter that becomes a register.
         shell(["increment hits 5 w=all", "increment hits 2 atomic"])
+    if FORMAT >= 15:
+        # An expiring register that has the value of a lease, but is data.
+        run("put", "job-copy", "x", "--if-absent")
+        load([{"key": "job-copy", "value": shell(["get job"])[0]["values"][0], **EXPIRY}])
 
 
 def write_while_n4_is_down():

@@ -368,15 +368,17 @@ fn bulk_commands_neither_create_nor_release_leases() {
         Acquired::Held(lease) => lease,
         Acquired::Taken(found) => panic!("{name} is held: {found:?}"),
     };
-    let register = |key, value: &'static str| {
+    let register = |key, value: Bytes| {
         assert!(wait(client.put_if(key, Condition::Absent, value).ttl(hour)).unwrap().is_done());
     };
     let released = acquire("released");
     let marked = wait(client.get("released")).unwrap().values()[0].clone();
-    register("session", "alice 0123456789abcdef");
+    // Copies of a lease's value are data.
+    register("session", marked.clone());
+    wait(client.set("last-run", marked)).unwrap();
     cluster.run("put reused data").ok();
-    assert!(cluster.run("backup @b").ok().out.contains("2 keys"));
-    cluster.run("export @all.jsonl").failed(0, "2 keys exported; 1 leases skipped");
+    assert!(cluster.run("backup @b").ok().out.contains("3 keys"));
+    cluster.run("export @all.jsonl").failed(0, "3 keys exported; 1 leases skipped");
     let session = contents(&client).remove(&b"session"[..]).unwrap();
 
     wait(released.release()).unwrap();
@@ -391,12 +393,11 @@ fn bulk_commands_neither_create_nor_release_leases() {
         assert_eq!(ran.failed(1, "reused: the key holds a lease").json()["leases"], 1, "{options}");
         assert_eq!(contents(&client), expected, "{options}");
     }
+    cluster.run("delete --prefix session --yes").ok();
+    assert!(wait(client.get("session")).unwrap().is_absent());
     cluster.run("import @all.jsonl").failed(1, "holds a lease");
-    cluster.place.write("lease.tsv", &[b"copy\t", &marked[..]].concat());
-    cluster.run("import @lease.tsv").failed(0, "line 1: skipped as a lease");
     assert_eq!(contents(&client), expected);
-    // Without the marker, a value is data, whatever it looks like.
-    register("token", "bob 0123456789abcdef");
+    register("token", "bob 0123456789abcdef".into());
     assert_eq!(cluster.run("restore @b --prune --json").failed(1, "holds a lease").json()["deleted"], 1);
     for mut lease in held {
         assert!(wait(lease.renew()).unwrap());

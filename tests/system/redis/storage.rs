@@ -50,7 +50,10 @@ fn strings_are_shared_with_native_clients_and_flushing_spares_their_leases() {
 
     let acquired = block_on(lab.client().acquire("job", "me", Duration::from_secs(600))).unwrap();
     let Acquired::Held(mut lease) = acquired else { panic!("{acquired:?}") };
-    redis.check("SET session 'alice 0123456789abcdef' EX 600", "+OK");
+    let copy = "me (starling-lease) 0123456789abcdef";
+    redis.check(&format!("SET session '{copy}' EX 600"), "+OK");
+    assert_eq!(lab.run(&["get", "session"]).ok().out.trim_end(), copy);
+    redis.check("EXPIRE job 500", ":1");
     redis.check("FLUSHDB; FLUSHALL; KEYS *", "*[\"job\"]");
     assert_eq!(block_on(lease.renew()), Ok(true));
 }

@@ -29,7 +29,7 @@ pub(super) fn print(sample: &[(u64, KeyValue)], summary: &Summary, as_json: bool
     if !sample.is_empty() {
         output::line(&columns.text());
     }
-    let (stored, exceptions) = (summary.records - summary.expired - summary.leases, exceptions_text(summary));
+    let (stored, exceptions) = (summary.records - summary.expired, exceptions_text(summary));
     let plural = if stored == 1 { "" } else { "s" };
     output::line(&format!("dry run: {stored} record{plural} would be imported{exceptions}"));
 }

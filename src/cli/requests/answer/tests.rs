@@ -45,6 +45,7 @@ fn read(values: Vec<Sibling>) -> ReadAnswer {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        is_lease: false,
         revision: None,
         fields: Vec::new(),
     }

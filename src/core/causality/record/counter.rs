@@ -263,7 +263,7 @@ impl Parts {
             let value = Some(sum.saturating_add(number.into()).to_string().into());
             self.siblings.live.push(Sibling { dot, value });
             self.siblings.live.sort_by_key(|sibling| sibling.dot);
-            self.settle_expiries(expires.map(|at| Expiry { dot, at }).as_slice());
+            self.settle_expiries(expires.map(|at| Expiry::new(dot, at)).as_slice());
         }
     }
 

@@ -68,7 +68,8 @@ impl Parts {
     }
 }
 
-/// The tag of an expiring value. Deletions and plain values use the `Option` tags 0 and 1.
+/// The tag of an expiring value. Deletions and plain values use the `Option` tags 0 and 1. A value with this tag is a
+/// lease if it [may be one](Parts::may_be_lease), so the leases of earlier formats need no migration.
 const EXPIRING: u8 = 2;
 
 /// The tag of a partial sum.
@@ -92,6 +93,9 @@ const RETAINED_MARKS: u8 = 8;
 
 /// The tag of a closed register's void sums, a version vector.
 const VOID_SUMS: u8 = 10;
+
+/// The tag of an expiring value that may be a lease by its form, but is data.
+const NOT_A_LEASE: u8 = 11;
 
 /// Precedes the tags 7, 8 and 10.
 const NO_DOT: Dot = Dot { actor: Actor(0), at: Timestamp(0) };
@@ -138,6 +142,9 @@ impl Serialize for EncodedSiblings<'_> {
                     list.serialize_element(&(dot, EXPIRING_ENTRY, at, tag.name_len, bytes))
                 }
                 (None, Some(tag)) => list.serialize_element(&(dot, ENTRY, tag.name_len, bytes)),
+                (Some(at), None) if self.0.may_be_lease(bytes) && !self.0.is_lease(dot) => {
+                    list.serialize_element(&(dot, NOT_A_LEASE, at, bytes))
+                }
                 (Some(at), None) => list.serialize_element(&(dot, EXPIRING, at, bytes)),
                 (None, None) if self.0.partial_sums.binary_search(&dot).is_ok() => {
                     list.serialize_element(&(dot, PARTIAL_SUM, bytes))
@@ -210,7 +217,7 @@ impl Element {
 struct DecodedSibling {
     sibling: Sibling,
     expires: Option<WallTime>,
-    is_partial_sum: bool,
+    tag: u8,
     name_len: Option<u32>,
 }
 
@@ -234,10 +241,14 @@ impl TryFrom<DecodedParts> for Record {
                 Element::RetainedMarks(both) => {
                     (operations_of_siblings, parts.retained) = (Some(both.0), both.1)
                 }
-                Element::Sibling(DecodedSibling { sibling, expires, is_partial_sum, name_len }) => {
+                Element::Sibling(DecodedSibling { sibling, expires, tag, name_len }) => {
+                    let may_be_lease = matches!(tag, EXPIRING | NOT_A_LEASE)
+                        && sibling.value.as_ref().is_some_and(|value| parts.may_be_lease(value));
+                    is_canonical &= tag != NOT_A_LEASE || may_be_lease;
+                    let is_lease = tag == EXPIRING && may_be_lease;
                     parts.fields.extend(name_len.map(|name_len| FieldTag { dot: sibling.dot, name_len }));
-                    parts.expiries.extend(expires.map(|at| Expiry { dot: sibling.dot, at }));
-                    parts.partial_sums.extend(is_partial_sum.then_some(sibling.dot));
+                    parts.expiries.extend(expires.map(|at| Expiry { dot: sibling.dot, at, is_lease }));
+                    parts.partial_sums.extend((tag == PARTIAL_SUM).then_some(sibling.dot));
                     parts.siblings.live.push(sibling);
                 }
             }
@@ -327,23 +338,26 @@ impl<'de> Visitor<'de> for ElementVisitor {
             let retained = RetainedMarks { live: Vec::new(), pins, released_before };
             return Ok(Element::RetainedMarks(Box::new((operations, retained))));
         }
-        let expires = if matches!(kind, EXPIRING | EXPIRING_ENTRY) { fields.next_element()? } else { None };
+        let expires = if matches!(kind, EXPIRING | EXPIRING_ENTRY | NOT_A_LEASE) {
+            fields.next_element()?
+        } else {
+            None
+        };
         let name_len = if matches!(kind, ENTRY | EXPIRING_ENTRY) { fields.next_element()? } else { None };
         let value: Option<Bytes> = match kind {
             0 => None,
-            1 | EXPIRING | PARTIAL_SUM | ENTRY | EXPIRING_ENTRY => {
+            1 | EXPIRING | PARTIAL_SUM | ENTRY | EXPIRING_ENTRY | NOT_A_LEASE => {
                 Some(fields.next_element::<SharedBytes>()?.ok_or_else(cut_off)?.0)
             }
             _ => return Err(A::Error::custom("a sibling has an unknown kind")),
         };
-        let is_partial_sum = kind == PARTIAL_SUM;
-        if is_partial_sum && value.as_ref().map(Bytes::len) != Some(PARTIAL_SUM_BYTES) {
+        if kind == PARTIAL_SUM && value.as_ref().map(Bytes::len) != Some(PARTIAL_SUM_BYTES) {
             return Err(A::Error::custom("a partial sum has the wrong length"));
         }
         if name_len.map(|len: u32| len as usize) > value.as_ref().map(Bytes::len) {
             return Err(A::Error::custom("a field's name is longer than its entry"));
         }
         let sibling = Sibling { dot, value };
-        Ok(Element::Sibling(DecodedSibling { sibling, expires, is_partial_sum, name_len }))
+        Ok(Element::Sibling(DecodedSibling { sibling, expires, tag: kind, name_len }))
     }
 }

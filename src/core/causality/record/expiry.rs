@@ -20,6 +20,15 @@ pub(super) struct Expiry {
     pub(super) dot: Dot,
     /// The expiry time, in node time.
     pub(super) at: WallTime,
+    /// Whether the value is a [lease](super::lease).
+    pub(super) is_lease: bool,
+}
+
+impl Expiry {
+    /// The expiry of a value that is not a lease.
+    pub(super) fn new(dot: Dot, at: WallTime) -> Expiry {
+        Expiry { dot, at, is_lease: false }
+    }
 }
 
 impl Record {

@@ -253,7 +253,7 @@ impl Parts {
             self.siblings.context.note(dot);
             self.siblings.insert(Sibling { dot, value: item.map(Item::to_bytes) });
             if let Some(Item { field, expires, .. }) = item {
-                expiries.extend(expires.map(|at| Expiry { dot, at }));
+                expiries.extend(expires.map(|at| Expiry::new(dot, at)));
                 tags.extend(field.as_ref().map(|name| FieldTag { dot, name_len: name.len() as u32 }));
             }
         }

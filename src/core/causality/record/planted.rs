@@ -28,7 +28,7 @@ pub(super) fn merge(record: &mut Record, other: &Record) -> bool {
 
 /// Gives a new value the expiry of one of its siblings.
 pub(super) fn inherit_expiry(parts: &Parts, dot: Dot) -> Option<Expiry> {
-    parts.expiries.first().map(|other| Expiry { dot, at: other.at })
+    parts.expiries.first().map(|other| Expiry::new(dot, other.at))
 }
 
 pub(super) fn has_negative_sum(record: &Record) -> bool {

@@ -81,6 +81,8 @@ pub struct ConditionalWrite {
     pub value: Option<Bytes>,
     /// When the value expires, in node time.
     pub expires: Option<WallTime>,
+    /// Whether the write acquires or renews a lease.
+    pub is_lease: bool,
     /// The operation that this attempt belongs to.
     pub operation: OperationId,
     /// Whether there was an earlier attempt, which may still be in flight.
@@ -413,8 +415,9 @@ impl Parts {
         let flattens_map = shown.is_map() && write.value.is_some() && write.guard.depends_on_values();
         let is_done = write.guard.holds(shown) && !flattens_map;
         if is_done {
+            let is_lease = self.stores_lease(write, shown);
             self.siblings.live = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
-            self.expiries = write.expires.map(|at| Expiry { dot, at }).into_iter().collect();
+            self.expiries = write.expires.map(|at| Expiry { dot, at, is_lease }).into_iter().collect();
             self.fields.clear();
         }
         // A refused update with an idempotency key leaves no mark, because it runs again under the same id.

@@ -21,7 +21,7 @@ impl Record {
         let parts = Arc::make_mut(&mut shown.parts);
         (parts.register, parts.late, parts.void_sums, parts.retained) = Default::default();
         planted!(SumsExpireWithNumbers => parts.show_sum());
-        for Expiry { dot, at } in std::mem::take(&mut parts.expiries) {
+        for Expiry { dot, at, .. } in std::mem::take(&mut parts.expiries) {
             if at <= now
                 && let Ok(place) = parts.siblings.find(dot)
             {

@@ -21,6 +21,7 @@ fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        is_lease: false,
         revision: None,
         fields: Vec::new(),
     })

@@ -133,9 +133,9 @@ fn respond(vector: Vector, env: &mut ReplicationEnv<'_>) {
         let slot = countable(slot, &env.node).filter(|slot| slot.digest == digest && can_reply)?;
         let majority = Level::Majority.of(slot.quorum_sets().next().map_or(0, <[_]>::len));
         let shown = (wants_values && can_show).then(|| {
-            let ReadAnswer { values, deleted, context, expires, others_expire, .. } =
+            let ReadAnswer { values, deleted, context, expires, others_expire, is_lease, .. } =
                 shown(record.as_ref(), &key, Vec::new(), env);
-            Shown { values, deleted, context, expires, others_expire }
+            Shown { values, deleted, context, expires, others_expire, is_lease }
         });
         Some(Held { digest, majority: u8::try_from(majority).unwrap_or(u8::MAX), hash, shown })
     };

@@ -105,6 +105,7 @@ impl ConditionalPut {
             guard,
             value: write.mutation.value().cloned(),
             expires: write.expires(),
+            is_lease: matches!(write.mutation, Mutation::PutIf { is_lease: true, .. }),
             operation: write.operation,
             is_retry,
             is_keyed: write.is_keyed,

@@ -197,6 +197,7 @@ fn a_map_that_became_a_register_can_be_deleted_but_not_flattened() {
     let is_map_after = |value| {
         let guard = Guard::Unchanged(map.context().clone());
         let write = ConditionalWrite {
+            is_lease: false,
             is_keyed: false,
             guard,
             value,

@@ -16,7 +16,15 @@ pub(super) fn ballot(round: u64) -> Ballot {
 pub(super) fn write(condition: Condition, value: &str, number: u64) -> ConditionalWrite {
     let value = Some(Bytes::copy_from_slice(value.as_bytes()));
     let (guard, operation) = (Guard::Condition(condition), operation(number));
-    ConditionalWrite { is_keyed: false, guard, value, expires: None, operation, is_retry: false }
+    ConditionalWrite {
+        is_lease: false,
+        is_keyed: false,
+        guard,
+        value,
+        expires: None,
+        operation,
+        is_retry: false,
+    }
 }
 
 /// Runs one ballot against a majority that holds `record`.
@@ -330,4 +338,31 @@ fn register_that_never_started_counting_does_not_count_its_sums_twice() {
     assert_eq!(met, counter.merged(&register));
     assert!(!met.has_late_increments());
     assert_eq!(met.merged(&met.next_state(ballot(8), None, NOW).0).shown_at(NOW).values(), ["3"]);
+}
+
+#[test]
+fn value_is_a_lease_only_if_it_was_written_as_one() {
+    let value = lease_value(b"n1", 7);
+    let expiring = |condition, number| ConditionalWrite {
+        value: Some(value.clone()),
+        expires: Some(WallTime(2_000 + number)),
+        ..write(condition, "", number)
+    };
+    let is_lease = |record: &Record| {
+        assert_eq!(&codec::decode::<Record>(&codec::encode(record)).unwrap(), record);
+        record.is_lease(record.siblings()[0].dot)
+    };
+    let (lease, _) =
+        decide(&absent(), 7, &ConditionalWrite { is_lease: true, ..expiring(Condition::Absent, 1) });
+    let (copy, _) = decide(&absent(), 7, &expiring(Condition::Absent, 1));
+    assert!(is_lease(&lease) && !is_lease(&copy));
+
+    let new_ttl = expiring(Condition::Version(7), 2);
+    assert!(is_lease(&decide(&lease, 8, &new_ttl).0) && !is_lease(&decide(&copy, 8, &new_ttl).0));
+    let overwrite = ConditionalWrite { guard: Guard::Atomic(Expected::Anything), ..new_ttl };
+    assert!(!is_lease(&decide(&lease, 8, &overwrite).0));
+
+    let kind = PutKind::Value { value, expires: Some(WallTime(2_000)) };
+    let plain = after(&absent(), Put { kind, ..put(&[], dot_a(5), "") });
+    assert!(!is_lease(&plain) && !is_lease(&plain.next_state(ballot(7), None, NOW).0));
 }

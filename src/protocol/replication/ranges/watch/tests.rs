@@ -44,6 +44,7 @@ fn swap(old: &Record, round: u64) -> Record {
     let operation = OperationId { started: WallTime(round), nonce: round };
     let value = Some(round.to_string().into());
     let write = ConditionalWrite {
+        is_lease: false,
         is_keyed: false,
         guard: Guard::Unchanged(old.context().clone()),
         value,
@@ -194,8 +195,15 @@ fn every_atomic_update_of_a_session_is_reported() {
     let update = |old: &Record, round: u64| {
         let (guard, value) = (Guard::Atomic(Expected::Anything), Some(round.to_string().into()));
         let operation = OperationId { started: WallTime(round), nonce: 0 };
-        let write =
-            ConditionalWrite { is_keyed: false, guard, value, expires: None, operation, is_retry: false };
+        let write = ConditionalWrite {
+            is_lease: false,
+            is_keyed: false,
+            guard,
+            value,
+            expires: None,
+            operation,
+            is_retry: false,
+        };
         old.next_state(ballot(round), Some(&write), WallTime(0)).0
     };
     let first = &update(&Record::default(), 1);

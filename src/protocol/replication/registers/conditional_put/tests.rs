@@ -17,7 +17,7 @@ use crate::replication::harness::{
 };
 
 fn conditional(condition: Condition, value: &'static str) -> Write {
-    write_of(Mutation::PutIf { condition, value: value.into(), expires: None })
+    write_of(Mutation::PutIf { condition, value: value.into(), expires: None, is_lease: false })
 }
 
 fn put_if(condition: Condition, attempt: u32) -> Request {

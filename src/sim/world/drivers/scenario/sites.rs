@@ -84,7 +84,9 @@ impl Sites {
                 let replicas = self.target.replicas_of(&key);
                 let replicas = self.target.world.cluster.hosts.indexes_of(&replicas);
                 let coordinator = if replicas.contains(&via) { via } else { replicas[0] };
-                let put_if = |condition, value| write(Mutation::PutIf { condition, value, expires: None });
+                let put_if = |condition, value| {
+                    write(Mutation::PutIf { condition, value, expires: None, is_lease: false })
+                };
                 self.time(via, put_if(Condition::Absent, value.clone()));
                 let took = self.time(via, put_if(Condition::Value(value), "new".into()));
                 (took, ROUND_TRIPS[via % 3][coordinator % 3] + NEAREST[coordinator % 3])
