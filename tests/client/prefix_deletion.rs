@@ -1,6 +1,9 @@
 //! How a prefix deletion handles the keys that a bulk write does not commit.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use starling::client::{DeletePrefixError, PrefixDeletion, Written};
+use starling::protocol::wire::client::Mutation;
 use starling::protocol::wire::insert::{Inserted, Insertion};
 
 use super::*;
@@ -8,13 +11,25 @@ use super::*;
 /// Deletes the key `k`. Its bulk write ends with `bulk`, and a single write with `single`. Returns the requests
 /// after the listing.
 fn delete(bulk: Insertion, single: Answer) -> (Result<PrefixDeletion, DeletePrefixError>, Vec<Request>) {
+    // A refusal shows what later reads return.
+    let later = if let Answer::Written(Written { found: Some(found), .. }) = &single {
+        Answer::Read(*found.clone())
+    } else {
+        value("v")
+    };
+    let is_written = AtomicBool::new(false);
     let cluster = Cluster::start(3, move |_, frame| {
         Reaction::Answer(match &frame.request {
             Request::ListKeys(_) => {
                 Answer::Keys(ListedKeys { keys: vec!["k".into()], ..ListedKeys::default() })
             }
             Request::Insert(_) => Answer::Inserted(Inserted { outcomes: vec![bulk] }),
-            Request::Write(_) => single.clone(),
+            Request::Write(write) if write.mutation.is_conditional() => committed(3),
+            Request::Write(_) => {
+                is_written.store(true, Ordering::Relaxed);
+                single.clone()
+            }
+            _ if is_written.load(Ordering::Relaxed) => later.clone(),
             _ => value("v"),
         })
     });
@@ -47,17 +62,25 @@ fn unknown_entry_is_retried_with_its_operation_id_and_context_and_not_read_again
 }
 
 #[test]
-fn register_that_has_changed_since_the_read_is_not_overwritten() {
-    let (Answer::Read(lease), Answer::Written(refusal)) = (value("lease"), not_applied(Code::BadRequest))
-    else {
-        panic!()
-    };
+fn register_that_has_changed_since_the_read_is_deleted_only_if_it_has_the_same_value() {
+    let Answer::Written(refusal) = not_applied(Code::BadRequest) else { panic!() };
     for bulk in [Insertion::NotApplied, Insertion::Unknown] {
-        let changed = Written { found: Some(Box::new(lease.clone())), ..refusal.clone() };
-        let (result, requests) = delete(bulk, Answer::Written(changed));
-        assert_eq!(result.unwrap().deleted, 0);
-        let has_context = |request: &Request| matches!(request, Request::Write(write) if write.mutation.context() == Some(&token()));
-        assert!(requests.len() > 2 && requests[2..].iter().all(has_context), "{requests:?}");
+        for (now, is_lease, deleted) in [("new", false, 0), ("v", true, 0), ("v", false, 1)] {
+            let Answer::Read(mut found) = value(now) else { panic!() };
+            found.is_lease = is_lease;
+            let changed = Written { found: Some(Box::new(found)), ..refusal.clone() };
+            let (result, requests) = delete(bulk, Answer::Written(changed));
+            assert_eq!(result.unwrap().deleted, deleted);
+            let without_context = requests.iter().filter_map(|request| match request {
+                Request::Write(write) if write.mutation.context() != Some(&token()) => {
+                    Some(write.mutation.clone())
+                }
+                _ => None,
+            });
+            let conditional =
+                Mutation::DeleteIf { condition: starling::client::Condition::Value("v".into()) };
+            assert_eq!(Vec::from_iter(without_context), vec![conditional; deleted as usize]);
+        }
     }
 }
 

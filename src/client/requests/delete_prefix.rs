@@ -1,9 +1,10 @@
 //! Deletes every key with a prefix: lists and reads a group of keys, and deletes them in bulk while it reads the next group.
 //!
 //! Each delete has the context of its key's read, so it removes no later write. Keys that a bulk write does not commit get
-//! a delete of their own.
+//! a delete of their own. Renewing a TTL is a write too, so a register that has changed is deleted if its value has not.
 
 use std::future::{Future, IntoFuture};
+use std::iter::repeat;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::{StreamExt, future};
-use starling_core::causality::OperationId;
+use starling_core::causality::{Condition, OperationId, Record, RecordHash};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Mutation, Problem, Reason};
 use starling_core::wire::insert::Insertion;
@@ -23,6 +24,8 @@ use crate::client::Client;
 use crate::client::bytes_of;
 use crate::error::WriteError;
 use crate::results::context::Context;
+use crate::results::decided::Decided;
+use crate::results::reading::Reading;
 
 /// Keys per listing request.
 const PAGE_KEYS: u64 = 1_000;
@@ -98,6 +101,8 @@ struct Group {
     next: Option<Bytes>,
     /// The deletes that a bulk write can carry.
     plain: Vec<(Bytes, Mutation)>,
+    /// The [`Doomed::value`] of each of those.
+    plain_values: Vec<Option<RecordHash>>,
     /// The keys that need a delete of their own.
     rest: Vec<Doomed>,
     /// The keys that store a held lease.
@@ -107,6 +112,8 @@ struct Group {
 /// A key that has been read, and is to be deleted.
 struct Doomed {
     context: Context,
+    /// See [`hash_of_value`].
+    value: Option<RecordHash>,
     /// Set if a bulk write may have deleted the key. Its own delete must then be a retry of that operation.
     repeats: Option<OperationId>,
 }
@@ -116,9 +123,9 @@ impl Client {
     /// stores a currently held lease is kept, because deleting it would let a second client acquire the
     /// lease.
     ///
-    /// The deletion is not atomic. It reads each key first, and a value that is written after that read survives
-    /// it. A counter, or a key with too many siblings, is read a second time, and deleted as it is then.
-    /// An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
+    /// The deletion is not atomic. It reads each key first, and a new value that is written after that read survives
+    /// it. A value whose TTL alone has changed does not. A counter, or a key with too many siblings, is read a second
+    /// time, and deleted as it is then. An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -270,11 +277,15 @@ impl DeletePrefix {
         let get = GetMany::new(Arc::clone(&self.client.cluster), group.keys.clone());
         let mut readings = get.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).stream();
         while let Some(reading) = readings.try_next().await.map_err(|error| error.problem().clone())? {
+            let value = hash_of_value(&reading);
             match reading.bulk_entry(None) {
                 _ if reading.is_absent() => {}
                 _ if reading.is_lease() => group.leases.push(reading.context().key().clone()),
-                Some(entry) => group.plain.push(entry),
-                None => group.rest.push(Doomed { context: reading.context().clone(), repeats: None }),
+                Some(entry) => {
+                    group.plain.push(entry);
+                    group.plain_values.push(value);
+                }
+                None => group.rest.push(Doomed { context: reading.context().clone(), value, repeats: None }),
             }
         }
         Ok(())
@@ -282,19 +293,21 @@ impl DeletePrefix {
 
     /// Deletes the group's keys. Once it is late, some may be left, and `done.next` then comes before them.
     async fn delete_group(&self, group: Group, done: &mut PrefixDeletion) -> Result<(), DeletePrefixError> {
-        let Group { keys, next, plain, mut rest, leases } = group;
+        let Group { keys, next, plain, plain_values, mut rest, leases } = group;
         let w = self.w.at_least_majority();
         let writes =
             plain.chunks(BULK_KEYS).map(|entries| self.client.write_in_bulk(entries, w, self.time_left()));
         let written = self.client.batch(Vec::from_iter(writes)).await;
-        for (entries, (outcomes, operation)) in plain.chunks(BULK_KEYS).zip(written) {
-            for ((key, mutation), outcome) in entries.iter().zip(outcomes) {
-                let context = || Context::new(key.clone(), mutation.context().cloned());
-                match outcome {
-                    Insertion::Committed(_) => done.deleted += 1,
-                    Insertion::Unknown => rest.push(Doomed { context: context(), repeats: Some(operation) }),
-                    Insertion::NotApplied => rest.push(Doomed { context: context(), repeats: None }),
+        let outcomes =
+            written.into_iter().flat_map(|(outcomes, operation)| outcomes.into_iter().zip(repeat(operation)));
+        for (((key, mutation), value), (outcome, operation)) in plain.iter().zip(plain_values).zip(outcomes) {
+            let context = || Context::new(key.clone(), mutation.context().cloned());
+            match outcome {
+                Insertion::Committed(_) => done.deleted += 1,
+                Insertion::Unknown => {
+                    rest.push(Doomed { context: context(), value, repeats: Some(operation) })
                 }
+                Insertion::NotApplied => rest.push(Doomed { context: context(), value, repeats: None }),
             }
         }
         // An operation can be retried only for a limited time.
@@ -341,7 +354,7 @@ impl DeletePrefix {
             .map_or(Ok(left), |problem| Err(DeletePrefixError { deleted: done.deleted, unknown, problem }))
     }
 
-    /// Returns false if the key stays, because it has had a conditional write since it was read.
+    /// Returns false if the key stays, because it is a register that has got a new value since it was read.
     async fn delete_key(&self, key: &Doomed, w: Level) -> Result<bool, WriteError> {
         let delete = self.client.delete_with(&key.context).w(w);
         let delete = match key.repeats {
@@ -349,10 +362,29 @@ impl DeletePrefix {
             None => delete.replacing_unless_register(),
         };
         match delete.deadline(self.time_left()).wait_for_owners(self.wait_for_owners).decide().await {
-            Err(WriteError::NotApplied { problem }) if problem.is(&Reason::KeyIsARegister) => Ok(false),
-            result => result.map(|decided| decided.is_done()),
+            Err(WriteError::NotApplied { problem }) if problem.is(&Reason::KeyIsARegister) => {}
+            Ok(Decided::NotDone(_)) => {}
+            result => return result.map(|_| true),
         }
+        self.delete_if_same_value(key, w).await
     }
+
+    /// The condition is the value instead of its version, so that further renewals cannot make it fail.
+    async fn delete_if_same_value(&self, key: &Doomed, w: Level) -> Result<bool, WriteError> {
+        let get = self.client.get(key.context.key()).deadline(self.time_left());
+        let reading = get.wait_for_owners(self.wait_for_owners).await;
+        let reading = reading.map_err(|error| WriteError::NotApplied { problem: error.problem().clone() })?;
+        let is_same = !reading.is_lease() && hash_of_value(&reading) == key.value;
+        let (true, [value]) = (is_same, reading.values()) else { return Ok(false) };
+        let delete = Mutation::DeleteIf { condition: Condition::Value(value.clone()) };
+        let delete = self.client.write(reading.key().clone(), delete).w(w).deadline(self.time_left());
+        Ok(delete.wait_for_owners(self.wait_for_owners).decide().await?.is_done())
+    }
+}
+
+/// Identifies the key's value, if it has exactly one.
+fn hash_of_value(reading: &Reading) -> Option<RecordHash> {
+    reading.single().ok()?.map(|value| Record::hash_of(reading.key(), value))
 }
 
 impl IntoFuture for DeletePrefix {
