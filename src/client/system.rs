@@ -22,8 +22,8 @@ use starling_transport::runtime::within;
 use starling_transport::validity::Lifetime;
 use starling_transport::{BindError, Endpoint, EndpointOptions, Protocol};
 
-pub use self::clock::uptime;
 use crate::platform::{Link, Platform};
+pub use starling_transport::uptime::uptime;
 
 /// The timeout for resolving host names. It is long enough to survive dead name servers: a resolver waits 5 s
 /// for each one before it tries the next.

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use starling_core::time::{Moment, Now, WallTime};
+use starling_transport::uptime::uptime;
 
 /// How often a lab's node reads the offset of its wall clock.
 const OFFSET_POLL: Duration = Duration::from_millis(100);
@@ -29,16 +30,19 @@ pub fn follow_clock_offset(file: PathBuf) {
 }
 
 /// Converts the machine's monotonic and wall clocks to the protocol's types.
+///
+/// Node time continues on the monotonic clock while the node hears no majority, so that clock counts the time asleep.
+/// To the protocol, a laptop that wakes is then a process that was paused.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    origin: Instant,
+    origin: Duration,
 }
 
 impl Clock {
     /// Starts a clock whose monotonic time is measured from this call.
     #[must_use]
     pub(super) fn start() -> Clock {
-        Clock { origin: Instant::now() }
+        Clock { origin: uptime().unwrap_or_default() }
     }
 
     /// The current monotonic and wall time.
@@ -47,7 +51,7 @@ impl Clock {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let millis = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
         let wall = WallTime(millis.saturating_add_signed(OFFSET_MS.load(Ordering::Relaxed)));
-        Now { monotonic: Moment::default() + self.origin.elapsed(), wall }
+        Now { monotonic: Moment::default() + uptime().unwrap_or_default().saturating_sub(self.origin), wall }
     }
 
     /// The time until `moment`; `None` for [`Moment::NEVER`].

@@ -47,6 +47,7 @@ pub mod small_file;
 mod socket;
 pub mod tls;
 mod trust;
+pub mod uptime;
 pub mod validity;
 
 pub use authority::Authority;

@@ -1,7 +1,9 @@
 //! TTLs on real nodes.
 
+use std::time::{Duration, SystemTime};
+
 use crate::cluster::Cluster;
-use crate::program::{Ran, eventually};
+use crate::program::{Node, Ran, eventually, signal};
 
 fn run(cluster: &Cluster, arguments: &[&str]) -> Ran {
     let addresses = cluster.addresses.join(",");
@@ -62,4 +64,29 @@ fn an_exported_value_expires_at_the_same_moment_after_its_import() {
     let read = run(&cluster, &["get", "session", "--json"]).ok().json();
     assert_eq!(read["expires_at_ms"], expires);
     assert!(run(&cluster, &["get", "stays", "--json"]).ok().json()["expires_at_ms"].is_null());
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+fn node_that_wakes_offline_grants_the_whole_ttl() {
+    let mut cluster = Cluster::of(2);
+    cluster.nodes[0].child.kill().unwrap();
+    cluster.nodes[0].child.wait().unwrap();
+    let (data, slept) = (cluster.place.text("n1"), cluster.place.path("slept"));
+    let mut command = cluster.place.command(&["node", "--data", &data, "--listen", &cluster.addresses[0]]);
+    command.env("LD_PRELOAD", cluster.place.preload_library("wrong_clock")).env("SLEEP_FILE", &slept);
+    cluster.nodes[0] = Node::spawn(command);
+    run(&cluster, &["put", "awake", "v", "--ttl", "1h", "--w", "all", "--via", "n1"]).ok();
+
+    cluster.nodes[1].child.kill().unwrap();
+    let laptop = cluster.nodes[0].child.id().into();
+    signal(laptop, "-STOP");
+    std::thread::sleep(Duration::from_millis(3_100));
+    std::os::unix::fs::symlink("3", &slept).unwrap();
+    signal(laptop, "-CONT");
+
+    let earliest = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(3_599);
+    run(&cluster, &["put", "ticket", "v", "--ttl", "1h", "--w", "one", "--via", "n1"]).ok();
+    let read = run(&cluster, &["get", "ticket", "--json", "--r", "one", "--via", "n1"]).ok().json();
+    assert!(Duration::from_millis(read["expires_at_ms"].as_u64().unwrap()) > earliest, "{read}");
 }
