@@ -278,7 +278,7 @@ impl LocalNode<'_> {
     pub fn merge_for(&mut self, why: Purpose, purpose: DiskPurpose, key: &Bytes, record: RecordAtEpoch) {
         let RecordAtEpoch { record, epoch } = record;
         let kind = match why {
-            Purpose::Write | Purpose::Copy => MergeKind::Plain,
+            Purpose::Write | Purpose::CheckedWrite(_) | Purpose::Copy => MergeKind::Plain,
             Purpose::WriteBack => MergeKind::WriteBack,
             Purpose::FastAccept { base, .. } => MergeKind::FastAccept { base },
         };

@@ -62,6 +62,7 @@ use starling_core::ring::entry::Entry;
 use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
+use starling_core::wire::client::Health;
 use starling_core::wire::peer::Hello;
 use starling_storage::op::MetaKey;
 
@@ -178,7 +179,7 @@ impl Node {
     /// Like [`handle`](Node::handle), for one of several inputs with the same `now`. Call
     /// [`end_batch`](Node::end_batch) after the last of these inputs.
     pub fn handle_in_batch(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
-        self.pause_detector.on_input(now.monotonic);
+        self.detect_pause(now);
         match input {
             Input::Peer { from, message } => {
                 let answers_from = out.len();
@@ -223,9 +224,15 @@ impl Node {
     pub fn end_batch(&mut self, now: Now) {
         // Check for a process pause even if the batch was empty. `on_idle` below overwrites the time at which
         // an input was due, so later inputs could no longer detect the pause.
-        self.pause_detector.on_input(now.monotonic);
+        self.detect_pause(now);
         self.next_deadline = self.earliest_deadline();
         self.pause_detector.on_idle(now.monotonic, self.next_deadline);
+    }
+
+    fn detect_pause(&mut self, now: Now) {
+        if self.pause_detector.on_input(now.monotonic) {
+            self.antientropy.on_outage(now.monotonic);
+        }
     }
 
     /// Whether the process has just been paused. Requests that arrive now must be handled without delay, because
@@ -414,6 +421,7 @@ impl Node {
         now: Now,
         out: &'a mut Vec<Output>,
     ) -> Option<(&'a mut Coordinator, ReplicationEnv<'a>)> {
+        let (repair_budget, unrepaired) = self.antientropy.budget_and_unrepaired();
         let env = ReplicationEnv {
             node: local_node!(self, now, out),
             directory: self.membership.runs().directory(),
@@ -423,7 +431,8 @@ impl Node {
             writes: &mut self.writes,
             reads: &mut self.reads,
             hint_holders: &mut self.handoff.holders,
-            repair_budget: self.antientropy.budget_mut(),
+            repair_budget,
+            unrepaired,
             gc_rounds: &self.collector,
             disk_space: &self.disk_space,
         };
@@ -449,6 +458,10 @@ impl Peers for Membership {
     fn is_reachable(&self, node: NodeId) -> bool {
         planted!(HearsayRoutes => return planted::is_alive_by_gossip(self, node));
         Membership::is_reachable(self, node)
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        self.health(node) == Some(Health::Alive)
     }
 
     fn address(&self, node: NodeId) -> Option<SocketAddr> {

@@ -21,6 +21,10 @@ const REPORT_STALE_AFTER: Duration = Duration::from_secs(20);
 pub trait Peers {
     /// Whether this node can reach `node`, judging by its own pings rather than by gossip.
     fn is_reachable(&self, node: NodeId) -> bool;
+    /// Whether gossip says that `node` is running, whether or not this node can reach it.
+    fn is_alive(&self, node: NodeId) -> bool {
+        self.is_reachable(node)
+    }
     /// The node's preferred address, if known.
     fn address(&self, node: NodeId) -> Option<SocketAddr>;
     /// The node's name, for errors and logs.

@@ -295,6 +295,7 @@ fn show_antientropy_message(antientropy: &AntiEntropyMessage) -> String {
             format!("offer reply #{} {} missing", id.0, lacking.len())
         }
         AntiEntropyMessage::Refused { id, reason } => format!("refused anti-entropy #{} {reason:?}", id.0),
+        AntiEntropyMessage::Completed => "anti-entropy completed".to_owned(),
         AntiEntropyMessage::Nudge { slots } => format!("nudge about {slots:?}"),
         AntiEntropyMessage::CompareSlots { id, slots, .. } => {
             format!("compare slots #{} {} slots", id.0, slots.len())

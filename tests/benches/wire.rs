@@ -61,6 +61,7 @@ fn main() {
 
     let write = Write {
         is_keyed: false,
+        has_read: false,
         key: key.clone(),
         mutation: Mutation::plain(Some(value.clone()), context.clone()),
         operation: OperationId { started: WallTime(1 << 40), nonce: RANDOM },

@@ -27,6 +27,8 @@ pub(crate) struct Plan {
     pub(crate) repeats: Option<OperationId>,
     /// Whether that operation comes from an idempotency key.
     pub(crate) is_keyed: bool,
+    /// Whether the mutation's context was read for this write.
+    pub(crate) has_read: bool,
     /// The estimate of node time from which the caller computed the mutation. If it turns out to be wrong, the write
     /// fails, and the caller must compute it again.
     pub(crate) computed_at: Option<NodeTime>,
@@ -48,6 +50,7 @@ impl Plan {
             options: CommonOptions::new(&cluster.options.deadlines),
             repeats: None,
             is_keyed: false,
+            has_read: false,
             computed_at: None,
             first_node: None,
             is_key_busy: false,

@@ -22,6 +22,7 @@ use crate::read::read;
 /// If the plan already has a context, tries that one first. Refuses a register, which the caller can overwrite.
 pub(crate) async fn replace(cluster: &Arc<Cluster>, mut plan: Plan) -> WriteResult {
     let until = cluster.now() + plan.options.deadline;
+    plan.has_read = true;
     let mut must_read = plan.mutation.context().is_none();
     let needs_majority = match plan.mutation {
         Mutation::Delete { .. } => Some(Write::WHOLE_DELETE),

@@ -77,6 +77,7 @@ fn write_of(plan: &Plan, cluster: &Cluster) -> Write {
         mutation: plan.mutation.clone().expiring(plan.expiry.map(|expiry| expiry.time(now))),
         operation,
         is_keyed: plan.is_keyed,
+        has_read: plan.has_read,
         attempt: 1 + u32::from(plan.repeats.is_some()),
         w: plan.w,
         sloppy: plan.sloppy,

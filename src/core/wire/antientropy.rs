@@ -10,6 +10,7 @@
 //! initiator ──Records──▶ responder    those records
 //! initiator ◀─Refused─── responder    in reply to Compare or Offer; nothing was changed
 //! responder ──Nudge────▶ initiator    one of us missed a write: compare soon
+//! initiator ──Completed▶ responder    the session that was due after a nudge or an outage has ended
 //!
 //! requester ──CompareSlots──▶ source  I am rebuilding these slots; which of them differ between us?
 //! requester ◀─SlotsCompared── source
@@ -158,6 +159,8 @@ pub enum AntiEntropyMessage {
         /// requester's copy is complete.
         is_whole: bool,
     },
+    /// Reports that the two replicas have caught up with each other.
+    Completed,
 }
 
 /// A range that differs, with the hashes of its 2^n subranges in ascending order. A single hash means that
@@ -223,6 +226,7 @@ impl AntiEntropyMessage {
                 8 + list(4, lacking.len()) + list(4, left.len())
             }
             AntiEntropyMessage::Refused { .. } => 12,
+            AntiEntropyMessage::Completed => 0,
             AntiEntropyMessage::Nudge { slots } => list(2, slots.len()),
             AntiEntropyMessage::CompareSlots { slots, .. } => 24 + list(10, slots.len()),
             AntiEntropyMessage::SlotsCompared { differing, voteless, closed, epochs, .. } => {

@@ -45,7 +45,7 @@ use super::keys::KeysMessage;
 use super::link::LinkMessage;
 use super::ring::RingMessage;
 use super::run_history::RunHistory;
-use crate::causality::{OperationId, Record, RecordHash};
+use crate::causality::{KindCheck, OperationId, Record, RecordHash};
 use crate::codec::named;
 use crate::consensus::Ballot;
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
@@ -210,6 +210,8 @@ pub enum Purpose {
         /// The proposer's log position, which covers its promise.
         progress: LogProgress,
     },
+    /// Like `Write`, but the replica acknowledges only a write that the key's kind allows.
+    CheckedWrite(KindCheck),
 }
 
 /// An attempt that must look for other attempts of its write.
@@ -311,6 +313,8 @@ pub enum PeerRefusal {
     TooManyPins,
     /// The replica has a promise or a value that the sender of a [`Purpose::FastAccept`] has not seen.
     OtherState,
+    /// The replica has merged the record of a [`Purpose::CheckedWrite`], but the key's kind does not allow that write.
+    OtherKind,
 }
 
 #[cfg(test)]

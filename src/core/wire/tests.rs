@@ -68,6 +68,7 @@ fn write(mutation: Mutation) -> Request {
         mutation,
         operation,
         is_keyed: true,
+        has_read: false,
         attempt: 2,
         w,
         sloppy: true,

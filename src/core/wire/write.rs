@@ -20,6 +20,8 @@ pub struct Write {
     /// Whether `operation` comes from an idempotency key. Another client may then have sent the write before, so its
     /// attempts start at 2.
     pub is_keyed: bool,
+    /// Whether the client library has read the context for this write, at its consistency level.
+    pub has_read: bool,
     /// The attempt number, starting at 1. Except for a conditional write, it stays at 1 as long as every earlier
     /// attempt was *not applied*. Once an attempt of an increment may have been applied, all retries must go to
     /// the same node, because only that node can deduplicate them.

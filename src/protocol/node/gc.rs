@@ -162,6 +162,7 @@ impl Node {
             mutation,
             operation,
             is_keyed: false,
+            has_read: false,
             attempt: 1,
             w: Level::One,
             sloppy: false,

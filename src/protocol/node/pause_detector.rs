@@ -27,12 +27,13 @@ pub(super) struct PauseDetector {
 }
 
 impl PauseDetector {
-    /// Records the arrival of an input.
-    pub(super) fn on_input(&mut self, now: Moment) {
+    /// Records the arrival of an input. Returns whether it ends a pause.
+    pub(super) fn on_input(&mut self, now: Moment) -> bool {
         let late = self.due_at.map(|due_at| now.since(due_at)).unwrap_or_default();
         if late > PAUSE_MIN {
             (self.ended_at, self.lasted) = (now, late);
         }
+        late > PAUSE_MIN
     }
 
     /// Records that the input has been handled. The next input is due by `deadline`, or immediately if

@@ -240,7 +240,10 @@ impl Node {
         let id = own.id;
         state.handoff.number_from(rng.bits());
         let membership = Membership::new(&config, own, boot_record, state.recovered, rng.fork());
-        let antientropy = AntiEntropy::new(id, &config.antientropy, rng.fork());
+        let mut antientropy = AntiEntropy::new(id, &config.antientropy, rng.fork());
+        if membership.runs().directory() != start.incarnation {
+            antientropy.on_outage(now.monotonic);
+        }
         Node {
             run_state: RunState::Starting,
             started_at: now.monotonic,

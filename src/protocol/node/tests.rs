@@ -175,6 +175,7 @@ fn put(nonce: u64) -> Request {
         mutation: Mutation::plain(Some(Bytes::from_static(b"v")), None),
         operation: OperationId { started: WALL, nonce },
         is_keyed: false,
+        has_read: false,
         attempt: 1,
         w: Level::Majority,
         sloppy: false,

@@ -110,6 +110,11 @@ impl AntiEntropy {
         }
     }
 
+    /// Records that this node has been down or paused, so that it may have missed writes of every peer.
+    pub fn on_outage(&mut self, now: Moment) {
+        self.schedule.on_outage(now);
+    }
+
     /// Handles a possible ring change. Ends the sessions with peers whose shared slots have changed.
     pub fn on_ring_change(&mut self, now: Moment, view: &RingView) {
         let changed = self.schedule.on_ring_change(self.own, view.shared_slots(self.own), now);
@@ -213,13 +218,13 @@ impl AntiEntropy {
         self.responder.take_if(|responder| responder.is_expired(now));
         if let Some(initiator) = &self.initiator {
             if !self.schedule.is_reachable(initiator.peer()) {
-                self.end(now, SessionResult::Failed);
+                self.end(now, SessionResult::Failed, out);
             } else if initiator.starts_transfer(now) && self.responder.is_some() {
                 // A peer started a session with this node during the settling delay, and takes priority.
-                self.end(now, SessionResult::Busy);
+                self.end(now, SessionResult::Busy, out);
             } else if now < self.rebuild.blocks_sessions_until() {
                 // The session began before the rebuild's first pull, and would fetch the same records.
-                self.end(now, SessionResult::Busy);
+                self.end(now, SessionResult::Busy, out);
             }
         }
         self.with_initiator(now, out, |initiator, env| initiator.on_deadline(env));
@@ -244,18 +249,21 @@ impl AntiEntropy {
             Initiator::begin(peer, shared, salt, missed, &mut self.resources.env(now, out));
         self.initiator = Some(initiator);
         if let Some(end) = end {
-            self.end(now, end);
+            self.end(now, end, out);
         }
     }
 
-    fn end(&mut self, now: Moment, end: SessionResult) {
+    fn end(&mut self, now: Moment, end: SessionResult, out: &mut Vec<Effect>) {
         let Some(initiator) = self.initiator.take() else { return };
         if !matches!(end, SessionResult::Busy | SessionResult::Failed) {
             self.resources.counts.rounds += 1;
             self.resources.counts.rounds_equal += u64::from(end == SessionResult::Equal);
         }
         let dirty = initiator.dirty().collect();
-        self.schedule.end(now, initiator.peer(), end, initiator.progress.differing, dirty, &mut self.rng);
+        let (peer, differing) = (initiator.peer(), initiator.progress.differing);
+        if self.schedule.end(now, peer, end, differing, dirty, &mut self.rng) {
+            self.resources.env(now, out).send(peer, AntiEntropyMessage::Completed);
+        }
     }
 
     fn with_initiator(
@@ -267,7 +275,7 @@ impl AntiEntropy {
         if let Some(initiator) = &mut self.initiator
             && let Some(end) = act(initiator, &mut self.resources.env(now, out))
         {
-            self.end(now, end);
+            self.end(now, end, out);
         }
     }
 
@@ -364,6 +372,7 @@ impl AntiEntropy {
                 self.with_initiator_for(now, from, out, |initiator, _| initiator.on_refused(id, &reason));
             }
             AntiEntropyMessage::Nudge { slots } => self.schedule.on_nudge(now, from, slots),
+            AntiEntropyMessage::Completed => self.schedule.on_completed(from),
         }
         self.begin(now, out);
     }
@@ -563,6 +572,12 @@ impl AntiEntropy {
     /// The node's repair budget, for charging repair work outside of anti-entropy.
     pub fn budget_mut(&mut self) -> &mut RepairBudget {
         &mut self.resources.budget
+    }
+
+    /// The [budget](AntiEntropy::budget_mut), and the peers with which no session has completed since one of the two
+    /// nodes was down or unreachable.
+    pub fn budget_and_unrepaired(&mut self) -> (&mut RepairBudget, &BTreeSet<NodeId>) {
+        (&mut self.resources.budget, &self.schedule.unrepaired)
     }
 
     /// Until when a rebuild keeps sessions from starting.

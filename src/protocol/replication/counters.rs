@@ -1,18 +1,21 @@
 //! Counter increments. A replica adds an increment to its actor's partial sum, and [replicates](super::replicate) the
-//! record as a put does. It never reads first, and recognises retries [from memory](super::state::increments).
+//! record as a put does. It reads first only if it [may be behind](super::writes::kinds), and recognises retries
+//! [from memory](super::state::increments).
 
 use starling_core::causality::{Applied, Dot, PutKind, Record, Refusal};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Problem};
+use starling_core::wire::client::{Code, Level, Problem};
 
 use super::answer::state_of_key;
 use super::env::{Origin, ReplicationEnv};
 use super::operation::{Event, Operation, Progress};
+use super::put::State;
 use super::replicate::Replicate;
 use super::request::{Attempt, Failure, not_applied};
 use super::state::increments::{Execution, Memory, forgotten};
 use super::wait::Wait;
 use super::writes::apply::{self, Base};
+use super::writes::catch_up::CatchUp;
 use super::writes::check::check;
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
@@ -20,28 +23,62 @@ use crate::local_node::RecordAtEpoch;
 #[derive(Debug)]
 pub(super) struct Increment {
     attempt: Attempt,
-    dot: Dot,
+    by: i64,
+    state: State,
     /// Whether an earlier attempt was applied, so that the local disk only reads the record back.
     is_repetition: bool,
-    /// `None` until the local disk has replied.
-    replicate: Option<Replicate>,
 }
 
 impl Increment {
     /// Starts adding `by`. If that is refused up front, responds immediately and returns `None`.
     pub(super) fn start(attempt: Attempt, by: i64, env: &mut ReplicationEnv<'_>) -> Option<Increment> {
-        let started = check(&attempt, env).and_then(|_| apply_once(&attempt, by, env));
-        let (dot, is_repetition) = started.map_err(|failure| attempt.fail(failure, env)).ok()?;
-        Some(Increment { attempt, dot, is_repetition, replicate: None })
+        let started = check(&attempt, env).and_then(|context| {
+            match CatchUp::first(&attempt, &context, Level::Majority, env)? {
+                None => apply_once(&attempt, by, Base::default(), env),
+                Some(read) => Ok((State::Reading(read), false)),
+            }
+        });
+        let (state, is_repetition) = started.map_err(|failure| attempt.fail(failure, env)).ok()?;
+        Some(Increment { attempt, by, state, is_repetition })
     }
 
-    fn on_applied(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Result<Progress, Failure> {
+    fn on_event(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Result<Progress, Failure> {
+        let attempt = &mut self.attempt;
+        match (&mut self.state, event) {
+            (State::Reading(read), Event::RingChanged { fresh }) => {
+                read.restart(fresh, attempt, Level::Majority, env)?;
+                Ok(Progress::Renumbered)
+            }
+            (State::Reading(read), event) => {
+                if let Some(read) = read.handle(event, attempt, env)? {
+                    (self.state, self.is_repetition) = apply_once(attempt, self.by, read.base, env)?;
+                }
+                Ok(Progress::Pending)
+            }
+            (&mut State::Applying(dot), Event::Applied(applied)) => self.on_applied(applied, dot, env),
+            (State::Applying(_), event) => apply::wait(&event, attempt, env),
+            // If the local record has lost the sum, replicas would acknowledge it without the increment.
+            (State::Replicating(replicate), Event::Fetched { from, reply })
+                if from != env.node.id || deletes_sum(&reply, replicate) =>
+            {
+                Ok(on_replica_disagrees(reply, replicate, attempt, env))
+            }
+            (State::Replicating(replicate), event) => Ok(replicate.handle(event, attempt, env)),
+        }
+    }
+
+    fn on_applied(
+        &mut self,
+        applied: Applied,
+        issued: Dot,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<Progress, Failure> {
         let (write, increments) = (&self.attempt.write, &mut env.writes.increments);
-        let written = apply::result(applied, self.dot);
+        let written = apply::result(applied, issued);
         if self.is_repetition {
             match (increments.find(write.operation, env.node.now.monotonic), &written) {
                 (Memory::Executed(Execution { dot, is_made: true, .. }), Ok((record, _)))
-                    if dot == self.dot && includes(record, dot) => {}
+                    if dot == issued && includes(record, dot) => {}
                 (Memory::Nothing | Memory::Forgotten, _) => {
                     return Err(not_applied(Problem::new(
                         Code::NotReady,
@@ -56,73 +93,33 @@ impl Increment {
             apply::refused(refusal, &env.node)
         })?;
         increments.confirm(write.operation);
-        self.replicate = Some(Replicate::start(&self.attempt, written, state_of_key, env));
+        self.state = State::Replicating(Replicate::start(&self.attempt, written, state_of_key, env));
         Ok(Progress::Pending)
-    }
-
-    /// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
-    /// register on that replica, or this increment's partial sum has been deleted.
-    fn on_replica_disagrees(&mut self, reply: Reply, env: &mut ReplicationEnv<'_>) -> Progress {
-        let is_gone = self.replicate.as_ref().is_some_and(|replicate| deletes_sum(&reply, replicate));
-        let (Some(replicate), Some(record)) = (&mut self.replicate, reply.record) else {
-            return Progress::Pending;
-        };
-        let (attempt, is_register) = (&self.attempt, record.is_register());
-        if replicate.is_answered || !(is_gone || is_register) {
-            return Progress::Pending;
-        }
-        let theirs = RecordAtEpoch { record, epoch: reply.raised };
-        replicate.yield_to(&theirs, attempt, env);
-        // A read may have counted the increment before the deletion, so it must not move to a new sum.
-        let message = "the counter was deleted or overwritten while the increment was in flight; read it to find out \
-                       whether the increment counts";
-        let problem = if is_register {
-            Problem::from(Refusal::Register)
-        } else {
-            Problem::new(Code::OperationExpired, message)
-        };
-        replicate.give_up(problem, attempt, env)
     }
 }
 
 impl Operation for Increment {
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
-        let result = match (&mut self.replicate, event) {
-            (None, Event::Applied(applied)) => self.on_applied(applied, env),
-            (None, event) => apply::wait(&event, &self.attempt, env),
-            // If the local record has lost the sum, replicas would acknowledge it without the increment.
-            (Some(replicate), Event::Fetched { from, reply })
-                if from != env.node.id || deletes_sum(&reply, replicate) =>
-            {
-                Ok(self.on_replica_disagrees(reply, env))
-            }
-            (Some(replicate), event) => Ok(replicate.handle(event, &mut self.attempt, env)),
-        };
-        Progress::of_write(result, &self.attempt, env)
+        Progress::of_write(self.on_event(event, env), &self.attempt, env)
     }
 
     fn due(&self) -> Moment {
-        self.replicate
-            .as_ref()
-            .map_or(Moment::NEVER, |replicate| replicate.round.due())
-            .min(self.attempt.deadline)
+        self.state.due().min(self.attempt.deadline)
     }
 
     fn wait(&self) -> Option<(Origin, Wait)> {
-        Some((
-            self.attempt.origin,
-            self.replicate.as_ref().map_or(Wait::LocalDisk, |replicate| replicate.round.wait()),
-        ))
+        Some((self.attempt.origin, self.state.wait()))
     }
 }
 
 /// Submits the increment to the local disk, or reads the record back if an earlier attempt was applied. Returns the
-/// increment's dot, and whether it is such a repetition.
+/// next state, and whether it is such a repetition.
 fn apply_once(
     Attempt { request, origin, write, .. }: &Attempt,
     by: i64,
+    base: Base,
     env: &mut ReplicationEnv<'_>,
-) -> Result<(Dot, bool), Failure> {
+) -> Result<(State, bool), Failure> {
     let slot = env.node.slots.of_key(&write.key);
     let (slot, digest) = (slot.slot, slot.digest);
     let now = env.node.now.monotonic;
@@ -134,7 +131,7 @@ fn apply_once(
             let epoch = env.node.slots.read_epoch(slot);
             let nothing = RecordAtEpoch { record: Record::default(), epoch };
             env.node.merge(DiskPurpose::Operation(*request), &write.key, nothing);
-            Ok((dot, true))
+            Ok((State::Applying(dot), true))
         }
         Memory::PassedOn => Err(forgotten()),
         Memory::Forgotten if write.attempt > 1 => Err(forgotten()),
@@ -146,12 +143,41 @@ fn apply_once(
             Err(forgotten())
         }
         Memory::Nothing | Memory::Forgotten => {
-            let dot = apply::submit(*request, write, Base::default(), |_, _| PutKind::Increment(by), env)?;
+            let dot = apply::submit(*request, write, base, |_, _| PutKind::Increment(by), env)?;
             let execution = Execution { dot, digest, is_made: false };
             env.writes.increments.add(write.operation, Memory::Executed(execution), now);
-            Ok((dot, false))
+            Ok((State::Applying(dot), false))
         }
     }
+}
+
+/// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
+/// register on that replica, or this increment's partial sum has been deleted.
+fn on_replica_disagrees(
+    reply: Reply,
+    replicate: &mut Replicate,
+    attempt: &Attempt,
+    env: &mut ReplicationEnv<'_>,
+) -> Progress {
+    let is_gone = deletes_sum(&reply, replicate);
+    let Some(record) = reply.record else {
+        return Progress::Pending;
+    };
+    let is_register = record.is_register();
+    if replicate.is_answered || !(is_gone || is_register) {
+        return Progress::Pending;
+    }
+    let theirs = RecordAtEpoch { record, epoch: reply.raised };
+    replicate.yield_to(&theirs, attempt, env);
+    // A read may have counted the increment before the deletion, so it must not move to a new sum.
+    let message = "the counter was deleted or overwritten while the increment was in flight; read it to find out \
+                       whether the increment counts";
+    let problem = if is_register {
+        Problem::from(Refusal::Register)
+    } else {
+        Problem::new(Code::OperationExpired, message)
+    };
+    replicate.give_up(problem, attempt, env)
 }
 
 /// Whether the reply shows that the partial sum of an unanswered increment has been deleted.

@@ -1,5 +1,6 @@
 //! The environment in which replication operations run.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,6 +63,8 @@ pub struct ReplicationEnv<'a> {
     pub hint_holders: &'a mut HintHolders,
     /// Limits the rate of read repair.
     pub repair_budget: &'a mut RepairBudget,
+    /// The peers with which anti-entropy has yet to catch up after an outage.
+    pub unrepaired: &'a BTreeSet<NodeId>,
     /// The tombstone GC rounds that this node drives.
     pub gc_rounds: &'a dyn DrivenGcRounds,
 }

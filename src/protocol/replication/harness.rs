@@ -245,6 +245,7 @@ impl Harness {
             reads: &mut self.reads,
             hint_holders: &mut self.hint_holders,
             repair_budget: &mut self.repair_budget,
+            unrepaired: &Default::default(),
             gc_rounds: &YoungTombstones,
             disk_space: &DiskSpace::UNKNOWN,
         };

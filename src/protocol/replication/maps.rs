@@ -45,16 +45,19 @@ enum HasRead {
 impl MapPut {
     /// Starts an edit. If it is refused up front, responds immediately and returns `None`.
     pub(super) fn start(attempt: Attempt, env: &mut ReplicationEnv<'_>) -> Option<MapPut> {
-        let has_read = attempt.write.why_it_reads().map_or(HasRead::Nothing, |_| HasRead::Quorum);
-        let state = check(&attempt, env).and_then(|context| match has_read {
-            HasRead::Nothing => {
-                apply_locally(&attempt, CaughtUp { base: context.into(), skipped: None }, has_read, env)
-            }
-            _ => {
-                CatchUp::required(&attempt, context, read_level(&attempt.write, env), env).map(State::Reading)
+        let state = check(&attempt, env).and_then(|context| {
+            match CatchUp::first(&attempt, &context, read_level(&attempt.write, env), env)? {
+                None => apply_locally(
+                    &attempt,
+                    CaughtUp { base: context.into(), skipped: None },
+                    HasRead::Nothing,
+                    env,
+                ),
+                Some(read) => Ok(State::Reading(read)),
             }
         });
         let state = state.map_err(|failure| attempt.fail(failure, env)).ok()?;
+        let has_read = if matches!(state, State::Reading(_)) { HasRead::Quorum } else { HasRead::Nothing };
         Some(MapPut { attempt, state, has_read })
     }
 

@@ -10,8 +10,8 @@
 //!                        replica             have the record
 //! ```
 //!
-//! Most puts read nothing. A coordinator reads first if its record is behind the client's context. So do retries,
-//! which therefore need a majority whatever W is.
+//! Most puts read nothing. A coordinator reads first if its record is behind the client's context, or
+//! [may be behind](super::writes::kinds) after an outage. So do retries, which therefore need a majority whatever W is.
 //!
 //! Once a partition is detected, [`check`] refuses a write that cannot reach W replicas, as *not applied*. Until then,
 //! the write is applied locally and ends as *unknown*. With a low W or a sloppy quorum, both sides may accept a write to
@@ -51,9 +51,11 @@ pub(super) enum State {
 impl Put {
     /// Starts a write. If it is refused up front, responds immediately and returns `None`.
     pub(super) fn start(attempt: Attempt, env: &mut ReplicationEnv<'_>) -> Option<Put> {
-        let state = check(&attempt, env).and_then(|context| match attempt.write.why_it_reads() {
-            None => apply_locally(&attempt, context.into(), env),
-            Some(_) => CatchUp::required(&attempt, context, Level::Majority, env).map(State::Reading),
+        let state = check(&attempt, env).and_then(|context| {
+            match CatchUp::first(&attempt, &context, Level::Majority, env)? {
+                None => apply_locally(&attempt, context.into(), env),
+                Some(read) => Ok(State::Reading(read)),
+            }
         });
         let state = state.map_err(|failure| attempt.fail(failure, env)).ok()?;
         Some(Put { attempt, state })

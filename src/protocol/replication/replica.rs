@@ -84,6 +84,9 @@ pub(super) fn on_replicated(
     }
     let gone = sent.subtotal_of(actor).filter(|partial_sum| record.is_dead(*partial_sum));
     planted!(IncrementsToTheDead => let gone = None::<starling_core::causality::Dot>);
+    if gone.is_none() && matches!(purpose, Purpose::CheckedWrite(kind) if !kind.passes(&sent, &record)) {
+        return env.node.refuse(from, request, PeerRefusal::OtherKind);
+    }
     let entry = gone.map_or_else(|| record.context().get(actor), |partial_sum| partial_sum.at);
     let stored = PendingReply::Stored { entry, wants_time: record.has_expiry() };
     env.node.reply_when_durable(lsn, from, request, stored);

@@ -22,6 +22,7 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::request::Attempt;
 use super::round::{Round, Timeout};
 use super::time::{Dispute, check_estimate};
+use super::writes::kinds;
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::repair::hints::fallback::{FallbackNodes, HintedWrite};
@@ -155,15 +156,9 @@ impl Replicate {
 
     /// Sends the record to the replicas that have not acknowledged it.
     fn send(&self, Attempt { request, write, .. }: &Attempt, env: &mut ReplicationEnv<'_>) {
+        let purpose = kinds::check_of(write, env).map_or(Purpose::Write, Purpose::CheckedWrite);
         self.round.send(env, |replica, env| {
-            env.replicate(
-                replica,
-                *request,
-                self.dot.actor,
-                &write.key,
-                (&self.record, self.epoch),
-                Purpose::Write,
-            )
+            env.replicate(replica, *request, self.dot.actor, &write.key, (&self.record, self.epoch), purpose)
         });
     }
 
@@ -284,6 +279,14 @@ impl Replicate {
             }
             PeerRefusal::Collected => return Progress::Pending,
             PeerRefusal::Unpinned(operations) => return self.pin(operations.clone()),
+            PeerRefusal::OtherKind => {
+                let message = format!(
+                    "the key's kind (plain, counter or map) does not allow this write, but only {} knew that, and the \
+                     coordinator had already stored it; read the key, and delete it if it holds both kinds",
+                    env.node.peers.name(from)
+                );
+                return self.give_up(Problem::new(Code::BadRequest, message), attempt, env);
+            }
             _ if !slot.is_replica(from) => {
                 self.update_fallbacks(attempt, env, |fallbacks, write, holders, node| {
                     fallbacks.on_refused(from, write, holders, node);

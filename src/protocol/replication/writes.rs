@@ -3,3 +3,4 @@
 pub(super) mod apply;
 pub(super) mod catch_up;
 pub(super) mod check;
+pub(super) mod kinds;

@@ -47,6 +47,7 @@ fn answer(available: bool, shown: &Record) -> Answer {
 fn write_request(put: &Put) -> Request {
     Request::Write(Write {
         is_keyed: false,
+        has_read: false,
         key: KEY,
         mutation: Mutation::plain(put.value().cloned(), None),
         operation: put.operation,

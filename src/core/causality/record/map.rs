@@ -129,7 +129,7 @@ impl Record {
         &self.parts.fields
     }
 
-    fn unexpired_at(&self, now: WallTime) -> impl Iterator<Item = &Sibling> {
+    pub(super) fn unexpired_at(&self, now: WallTime) -> impl Iterator<Item = &Sibling> {
         self.siblings()
             .iter()
             .filter(move |sibling| sibling.value.is_some() && !self.has_expired(sibling.dot, now))

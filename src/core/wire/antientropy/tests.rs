@@ -49,6 +49,7 @@ fn one_of_each() -> Vec<AntiEntropyMessage> {
         },
         AntiEntropyMessage::Refused { id, reason: SessionRefusal::OtherRing(Vec::new()) },
         AntiEntropyMessage::Nudge { slots: vec![slot] },
+        AntiEntropyMessage::Completed,
         AntiEntropyMessage::CompareSlots { id, digest, salt, slots: vec![(slot, ContentHash(9))] },
         AntiEntropyMessage::SlotsCompared {
             id,

@@ -39,6 +39,10 @@ pub(super) struct SessionSchedule {
     /// The next session that this node initiates. Cached, because it is read after every input.
     earliest: Option<(Moment, NodeId)>,
     cycle: Duration,
+    /// The peers with which no session has completed since one of the two nodes was down or unreachable.
+    pub(super) unrepaired: BTreeSet<NodeId>,
+    /// Whether this node has restarted, and is waiting for its first ring.
+    has_restarted: bool,
 }
 
 #[derive(Debug)]
@@ -51,6 +55,8 @@ struct PeerState {
     /// Whether the peer has come back or sent a nudge (a report of undelivered writes) since the last session
     /// started. If so, that session may have run too early to see the missed writes.
     is_requested: bool,
+    /// Whether the peer has sent a nudge since a session was last reported to it. It may be waiting for that report.
+    is_awaited: bool,
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
     /// The peer's incarnation, if a session has started since the peer became reachable.
@@ -68,7 +74,13 @@ struct PeerState {
 
 impl SessionSchedule {
     pub(super) fn new(cycle: Duration) -> SessionSchedule {
-        SessionSchedule { peers: BTreeMap::new(), earliest: None, cycle }
+        SessionSchedule {
+            peers: BTreeMap::new(),
+            earliest: None,
+            cycle,
+            unrepaired: BTreeSet::new(),
+            has_restarted: false,
+        }
     }
 
     /// Updates the slots shared with each peer. Returns the peers for which they changed.
@@ -91,6 +103,7 @@ impl SessionSchedule {
                     due: now,
                     retry: RETRY_MIN,
                     is_requested: false,
+                    is_awaited: false,
                     // If the peer is reachable, the next reachability update treats it as having just come
                     // back, and schedules a session soon.
                     incarnation: None,
@@ -106,6 +119,10 @@ impl SessionSchedule {
             }
         }
         changed.extend(before.into_keys());
+        self.unrepaired.retain(|node| self.peers.contains_key(node));
+        if std::mem::take(&mut self.has_restarted) {
+            self.unrepaired.extend(self.peers.keys());
+        }
         self.update_earliest();
         changed
     }
@@ -139,6 +156,9 @@ impl SessionSchedule {
             }
             if incarnation != peer.incarnation {
                 (peer.started_with, peer.compared_with) = (None, None);
+                if peer.incarnation.is_some() {
+                    self.unrepaired.insert(*node);
+                }
             }
             peer.incarnation = incarnation;
         }
@@ -165,18 +185,36 @@ impl SessionSchedule {
         slots.into_iter().for_each(|slot| self.missed(node, slot));
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.due = peer.due.min(now + AFTER_TRANSFER);
-            peer.is_requested = true;
+            (peer.is_requested, peer.is_awaited) = (true, true);
         }
         self.update_earliest();
     }
 
+    /// Handles a restart or pause of this node by scheduling a session with every peer soon.
+    pub(super) fn on_outage(&mut self, now: Moment) {
+        self.has_restarted = self.peers.is_empty();
+        for (node, peer) in &mut self.peers {
+            self.unrepaired.insert(*node);
+            (peer.due, peer.is_requested) = (peer.due.min(now + AFTER_TRANSFER), true);
+        }
+        self.update_earliest();
+    }
+
+    /// Handles the end of a session that the peer has initiated.
+    pub(super) fn on_completed(&mut self, node: NodeId) {
+        if self.is_reachable(node) {
+            self.unrepaired.remove(&node);
+        }
+    }
+
     /// Removes and returns the slots with undelivered writes, for each reachable peer that has the lower id
     /// and so initiates the sessions. This node cannot start a session with such a peer, so it asks for one
-    /// by sending the slots in a `Nudge`.
+    /// by sending the slots in a `Nudge`. It also does so while the peer is unrepaired.
     pub(super) fn take_nudges(&mut self) -> Vec<(NodeId, Vec<Slot>)> {
         let mut nudges = Vec::new();
         for (node, peer) in &mut self.peers {
-            if !peer.is_initiator && peer.incarnation.is_some() && !peer.missed.is_empty() {
+            let needs_session = !peer.missed.is_empty() || self.unrepaired.contains(node);
+            if !peer.is_initiator && peer.incarnation.is_some() && needs_session {
                 let slots = std::iter::from_fn(|| peer.missed.pop_first()).take(NUDGED_MAX);
                 nudges.push((*node, slots.collect()));
             }
@@ -207,7 +245,7 @@ impl SessionSchedule {
         Some((Arc::clone(&peer.shared), std::mem::take(&mut peer.missed)))
     }
 
-    /// Records the end of a session and schedules the next one.
+    /// Records the end of a session and schedules the next one. Returns whether to tell the peer that it has completed.
     pub(super) fn end(
         &mut self,
         now: Moment,
@@ -216,12 +254,16 @@ impl SessionSchedule {
         differing: u64,
         dirty: BTreeSet<Slot>,
         rng: &mut Rng,
-    ) {
-        let Some(peer) = self.peers.get_mut(&node) else { return };
+    ) -> bool {
+        let Some(peer) = self.peers.get_mut(&node) else { return false };
+        let mut is_reported = false;
         if matches!(end, SessionResult::Failed | SessionResult::Busy) {
             peer.dirty.extend(dirty);
         } else {
             peer.compared_with = peer.started_with;
+            if peer.compared_with.is_some() {
+                is_reported = self.unrepaired.remove(&node) | std::mem::take(&mut peer.is_awaited);
+            }
             peer.differing = differing;
             peer.dirty = dirty;
             peer.retry = RETRY_MIN;
@@ -244,6 +286,7 @@ impl SessionSchedule {
         };
         peer.due = now + pause;
         self.update_earliest();
+        is_reported
     }
 
     /// The peers with which this node initiates sessions. Each comes with its incarnation if a session has

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{
-    Applied, Change, ContextToken, Dot, OperationId, OperationMark, Put, PutKind, Record, RecordHash,
+    Applied, Change, ContextToken, Dot, KindCheck, OperationId, OperationMark, Put, PutKind, Record,
+    RecordHash, WriteKind,
 };
 use starling_core::id::{Actor, GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
@@ -54,9 +55,10 @@ impl Harness {
 
     // Expected outputs.
 
-    /// The record being replicated to `to`.
+    /// The record of a majority put or increment being replicated to `to`.
     pub(crate) fn replicate(&self, to: NodeId, record: &Record) -> Output {
-        self.replicate_as(Purpose::Write, ACTOR, to, record)
+        let write = if record.is_counter() { WriteKind::Increment } else { WriteKind::Put };
+        self.replicate_as(Purpose::CheckedWrite(KindCheck { write, started: WALL }), ACTOR, to, record)
     }
 
     /// The record being written back to `to`. Another node coordinated its newest write.
@@ -192,6 +194,7 @@ pub(crate) fn write_of(mutation: Mutation) -> Write {
         mutation,
         operation: operation(1),
         is_keyed: false,
+        has_read: false,
         attempt: 1,
         w: Level::Majority,
         sloppy: false,

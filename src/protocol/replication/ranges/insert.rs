@@ -104,8 +104,17 @@ impl BulkInsert {
         let outcomes = vec![Insertion::NotApplied; entries.len()];
         let mut admitted = Vec::with_capacity(entries.len());
         admitted.extend(entries.into_iter().enumerate().filter_map(|(place, (key, mutation))| {
-            let write =
-                Write { key, mutation, operation, is_keyed: false, attempt: 1, w, sloppy: false, sent: None };
+            let write = Write {
+                key,
+                mutation,
+                operation,
+                is_keyed: false,
+                has_read: true,
+                attempt: 1,
+                w,
+                sloppy: false,
+                sent: None,
+            };
             Entry::admit(place, write, env)
         }));
         let (entries, asked, state) = (admitted, BTreeMap::new(), State::Probing);

@@ -161,6 +161,7 @@ impl Operation for Explain {
                     | PeerRefusal::Collected
                     | PeerRefusal::Unpinned(_)
                     | PeerRefusal::TooManyPins
+                    | PeerRefusal::OtherKind
                     | PeerRefusal::OtherState => Problem::new(Code::RecordLost, "its record is corrupt"),
                 };
                 self.on_reply(from, Err(problem), env)

@@ -483,6 +483,7 @@ impl RegisterProposer {
             | PeerRefusal::Overloaded
             | PeerRefusal::Unpinned(_)
             | PeerRefusal::TooManyPins
+            | PeerRefusal::OtherKind
             | PeerRefusal::OtherState => Step::Pending,
         }
     }

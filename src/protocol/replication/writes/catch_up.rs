@@ -1,5 +1,5 @@
 //! The quorum read before some writes. A retry must [announce itself](pins) and find its earlier attempts, and a
-//! local replica that is behind the client's context must catch up.
+//! local replica that is behind the client's context must catch up. So must one that may not know [the key's kind](kinds).
 
 use starling_core::causality::{Record, VersionVector};
 use starling_core::id::{GcEpoch, RequestId};
@@ -7,6 +7,7 @@ use starling_core::wire::client::{Level, Outcome, Problem};
 use starling_core::wire::peer::Repetition;
 
 use super::apply::Base;
+use super::kinds;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::Event;
 use crate::replication::quorum::QuorumStatus;
@@ -24,27 +25,31 @@ pub(crate) struct CatchUp {
 /// The end of the read.
 pub(crate) struct CaughtUp {
     pub(crate) base: Base,
-    /// Why too few replicas could be read. A write with a context can usually do without them, because its consistency
+    /// Why too few replicas could be read. A first attempt can usually do without them, because its consistency
     /// level requires only W replicas.
     pub(crate) skipped: Option<Problem>,
 }
 
 impl CatchUp {
-    /// Starts the read of a write that [always needs one](starling_core::wire::client::Write::why_it_reads).
-    pub(crate) fn required(
+    /// Starts the read with which a write begins, if it needs one.
+    pub(crate) fn first(
         attempt: &Attempt,
-        context: VersionVector,
+        context: &VersionVector,
         level: Level,
         env: &mut ReplicationEnv<'_>,
-    ) -> Result<Box<CatchUp>, Failure> {
+    ) -> Result<Option<Box<CatchUp>>, Failure> {
+        if attempt.write.why_it_reads().is_none() {
+            let is_wanted = kinds::must_read(&attempt.write, env);
+            return Ok(is_wanted.then(|| CatchUp::if_possible(attempt, level, env).ok()).flatten());
+        }
         planted!(RetriesReadOneReplica => let level = Level::One);
         let repetition = Some(pins::repetition(&attempt.write, env));
         let read = QuorumRead::start_for(repetition, attempt.request, &attempt.write.key, level, env)
             .map_err(not_applied)?;
-        Ok(Box::new(CatchUp { read, context }))
+        Ok(Some(Box::new(CatchUp { read, context: context.clone() })))
     }
 
-    /// Starts the read of a write whose context covers writes that the local replica is missing, or skips it.
+    /// Starts a read that the write can do without, or skips it.
     pub(crate) fn if_possible(
         attempt: &Attempt,
         level: Level,
@@ -112,7 +117,7 @@ impl CatchUp {
             QuorumStatus::Impossible if write.is_keyed && self.read.has_too_many_pins() => {
                 Err((Outcome::Unknown, self.read.problem(env)))
             }
-            QuorumStatus::Impossible if write.attempt == 1 && write.mutation.context().is_some() => {
+            QuorumStatus::Impossible if write.why_it_reads().is_none() => {
                 Ok(Some(skipped(std::mem::take(&mut self.context), self.read.problem(env))))
             }
             QuorumStatus::Impossible => Err(not_applied(self.read.problem(env))),

@@ -60,6 +60,7 @@ fn put(world: &mut World, key: &Bytes) {
         mutation,
         operation,
         is_keyed: false,
+        has_read: false,
         attempt: 1,
         w: Level::All,
         sloppy: false,
