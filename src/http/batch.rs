@@ -1,6 +1,7 @@
 //! `POST /v1/batch`. Each operation becomes an ordinary request, so it is authorised and answered like one.
 
-use std::collections::BTreeSet;
+mod parts;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,90 +10,17 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_lite::{StreamExt, future, stream};
 use hyper::{Method, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use serde::Deserialize;
+use serde_json::Value;
 use starling_client::{Client, Code, Problem};
-use starling_text::Text;
 
+use self::parts::{Part, parse};
 use super::access::Peer;
 use super::budget::{BUDGET, Room, stalled};
 use super::error::HttpError;
-use super::limits::{BATCH_OPERATIONS_MAX, BATCH_TIME_MAX, BULK_BYTES_MAX, BULK_CONCURRENCY, HEAD_BYTES_MAX};
+use super::limits::{BATCH_TIME_MAX, BULK_BYTES_MAX, BULK_CONCURRENCY, HEAD_BYTES_MAX};
 use super::message::{Body, JSON, Request, Response, response};
 use super::results::Results;
-use super::{Gateway, idempotency, routes};
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Batch {
-    operations: Vec<Operation>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Operation {
-    op: Verb,
-    key: Text,
-    value: Option<Text>,
-    by: Option<i64>,
-    ttl: Option<String>,
-    atomic: Option<bool>,
-    context: Option<String>,
-    if_version: Option<String>,
-    if_absent: Option<bool>,
-    idempotency_key: Option<String>,
-}
-
-#[derive(Clone, Copy, PartialEq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Verb {
-    Get,
-    Set,
-    Delete,
-    Increment,
-    Expire,
-}
-
-/// The request that is equivalent to an operation.
-type Part = hyper::Request<Option<Bytes>>;
-
-impl Operation {
-    /// The key, and the equivalent request.
-    fn into_request(self, authorization: Option<&str>) -> Result<(Bytes, Part), String> {
-        if self.value.is_some() != (self.op == Verb::Set) {
-            return Err("a set needs a value, and no other operation has one".to_owned());
-        }
-        let (method, path) = match self.op {
-            Verb::Get => ("GET", "/v1/entry"),
-            Verb::Set => ("PUT", "/v1/value"),
-            Verb::Delete => ("DELETE", "/v1/value"),
-            Verb::Increment => ("POST", "/v1/counter"),
-            Verb::Expire => ("PUT", "/v1/ttl"),
-        };
-        let key = self.key.into_bytes()?;
-        let mut uri = format!("{path}?key={}", percent_encode(&key, NON_ALPHANUMERIC));
-        let (by, atomic) = (self.by.map(|by| by.to_string()), self.atomic.map(|atomic| atomic.to_string()));
-        for (name, value) in [("by", by), ("ttl", self.ttl), ("atomic", atomic)] {
-            uri.extend(
-                value.map(|value| format!("&{name}={}", percent_encode(value.as_bytes(), NON_ALPHANUMERIC))),
-            );
-        }
-        let mut request = hyper::Request::builder().method(method).uri(uri);
-        for (name, value) in [
-            ("authorization", authorization),
-            ("starling-context", self.context.as_deref()),
-            ("if-match", self.if_version.as_deref()),
-            ("if-none-match", (self.if_absent == Some(true)).then_some("*")),
-            (idempotency::HEADER, self.idempotency_key.as_deref()),
-        ] {
-            if let Some(value) = value {
-                request = request.header(name, value);
-            }
-        }
-        let value = self.value.map(Text::into_bytes).transpose()?;
-        Ok((key, request.body(value).map_err(|error| error.to_string())?))
-    }
-}
+use super::{Gateway, routes};
 
 /// Runs a batch. The future is boxed because routing is recursive.
 pub(super) fn run<'a>(
@@ -119,7 +47,7 @@ pub(super) fn run<'a>(
         }
         // The gets run first, because they can be repeated after waiting for room.
         let (gets, writes): (Vec<_>, Vec<_>) =
-            parts.into_iter().enumerate().partition(|(_, part)| part.method() == Method::GET);
+            parts.into_iter().partition(|part| part.request.method() == Method::GET);
         let client = gateway.client().await?;
         let (execution, mut done) = loop {
             let execution =
@@ -154,18 +82,19 @@ impl Execution<'_> {
     async fn run_all(
         &self,
         client: &Client,
-        parts: &[(usize, Part)],
+        parts: &[Part],
         may_wait: bool,
     ) -> Result<Vec<(usize, String)>, usize> {
         let mut done = Vec::new();
         for parts in parts.chunks(BULK_CONCURRENCY) {
-            let results =
-                client.batch(Vec::from_iter(parts.iter().map(|(_, part)| self.run_one(part)))).await;
-            for ((index, _), result) in parts.iter().zip(results) {
+            let results = client.batch(Vec::from_iter(parts.iter().map(|part| self.run_one(part)))).await;
+            for (part, result) in parts.iter().zip(results) {
                 match result {
                     Err(HttpError { room_needed: Some(bytes), .. }) if may_wait => return Err(bytes),
-                    result => done
-                        .push((*index, result.unwrap_or_else(|error| result_json(&error.into_response())))),
+                    result => {
+                        let result = result.unwrap_or_else(|error| result_json(&error.into_response()));
+                        done.extend(results_of(part, result));
+                    }
                 }
             }
         }
@@ -181,13 +110,13 @@ impl Execution<'_> {
             )
             .into());
         }
-        let (head, value) = part.clone().into_parts();
+        let (head, value) = part.request.clone().into_parts();
         let mut request = Request::new(head, stream::iter(value.map(Ok)).boxed());
         let response =
             routes::dispatch(self.gateway, self.peer, &mut request, self.room, false, None).await?;
         let result = result_json(&response);
         // The result of a write that may have changed something must be sent, but it is small.
-        if part.method() == Method::GET || response.status().is_client_error() {
+        if part.request.method() == Method::GET || response.status().is_client_error() {
             self.results.admit(result.len(), false)?;
         }
         Ok(result)
@@ -208,32 +137,21 @@ async fn read_body(request: &mut Request) -> Result<Bytes, HttpError> {
     future::or(request.read_body(BULK_BYTES_MAX), give_up).await
 }
 
-fn parse(body: &[u8], request: &Request) -> Result<Vec<Part>, HttpError> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    let Batch { operations } = serde_json::from_slice(body).map_err(|error| {
-        HttpError::bad_request(format!(r#"expected {{"operations":[..]}} as JSON in UTF-8: {error}"#))
-    })?;
-    if operations.len() > BATCH_OPERATIONS_MAX {
-        return Err(HttpError::bad_request(format!(
-            "a batch can have at most {BATCH_OPERATIONS_MAX} operations"
-        )));
+/// The index and result of each of a part's operations. Summed increments get the values that they would have got in turn.
+fn results_of(part: &Part, result: String) -> Vec<(usize, String)> {
+    if part.absorbed.is_empty() {
+        return vec![(part.index, result)];
     }
-    let (authorization, mut written) = (request.header("authorization")?, BTreeSet::new());
-    let batch = idempotency::operation_of(request)?;
-    let convert = |(index, mut operation): (usize, Operation)| {
-        operation.idempotency_key =
-            operation.idempotency_key.or_else(|| Some(idempotency::key_of_part(batch?, index)));
-        let invalid = |why: &str| HttpError::bad_request(format!("operations[{index}]: {why}"));
-        let commutes = matches!(operation.op, Verb::Get | Verb::Increment);
-        let (key, request) = operation.into_request(authorization).map_err(|why| invalid(&why))?;
-        if !commutes && !written.insert(key) {
-            return Err(invalid(
-                "the batch already writes this key, and its operations run in no particular order",
-            ));
+    let mut result: Value = serde_json::from_str(&result).unwrap_or_default();
+    let mut results = Vec::new();
+    for &(index, amount) in part.absorbed.iter().rev() {
+        results.push((index, result.to_string()));
+        if let Some(value) = result.pointer_mut("/body/value") {
+            *value = value.as_i64().and_then(|value| value.checked_sub(amount)).into();
         }
-        Ok(request)
-    };
-    operations.into_iter().enumerate().map(convert).collect()
+    }
+    results.push((part.index, result.to_string()));
+    results
 }
 
 fn result_json(response: &Response) -> String {

@@ -28,6 +28,10 @@ impl HttpError {
         Problem::new(Code::BadRequest, message).into()
     }
 
+    pub(super) fn idempotency_key_reused(message: impl Into<String>) -> HttpError {
+        HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", message)
+    }
+
     /// The node or gateway has reached its limit of `max` for `what`.
     pub(super) fn too_many(what: &str, max: usize) -> HttpError {
         Problem::new(
@@ -61,11 +65,7 @@ impl HttpError {
 impl From<Problem> for HttpError {
     fn from(problem: Problem) -> HttpError {
         if problem.is(&Reason::ReusedIdempotencyKey) {
-            return HttpError::new(
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "idempotency_key_reused",
-                problem.message,
-            );
+            return HttpError::idempotency_key_reused(problem.message);
         }
         if problem.is(&Reason::KeyIsACounter) {
             return HttpError::new(StatusCode::CONFLICT, "conflict", problem.message);

@@ -248,7 +248,8 @@ pub(super) async fn dispatch(
     if !may_be_empty && key.as_ref().is_some_and(|key| gateway.namespace.is_bare_prefix(key)) {
         return Err(Problem::new(Code::BadKey, "the key or prefix must not be empty").into());
     }
-    let operation = if route.method == "GET" { None } else { idempotency::operation_of(request)? };
+    let key = key.unwrap_or_default();
+    let operation = if route.method == "GET" { None } else { idempotency::operation_of(request, &key)? };
     if operation.is_some()
         && matches!(route.action, Action::DeletePrefix | Action::RenewLease | Action::ReleaseLease)
     {
@@ -261,7 +262,7 @@ pub(super) async fn dispatch(
     if let Some(fault) = fault {
         faults::choose(gateway, &request.head.method, fault).await?;
     }
-    let (key, deadline) = (key.unwrap_or_default(), Deadline::start(query, gateway.default_deadline())?);
+    let deadline = Deadline::start(query, gateway.default_deadline())?;
     let is_read = route.method == "GET";
     loop {
         let permit = is_limited.then(|| gateway.admit_request()).transpose()?;

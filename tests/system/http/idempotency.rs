@@ -2,6 +2,8 @@
 
 use std::time::SystemTime;
 
+use serde_json::{Value, json};
+
 use crate::deployment::Cluster;
 
 /// A version 7 UUID from a clock that is off by some seconds.
@@ -132,6 +134,55 @@ fn increment_that_counted_stays_committed_when_it_could_not_be_applied_again() {
 
     set("1");
     increment(&refused).is(200, r#""value":2"#);
+}
+
+#[test]
+fn write_of_a_batch_counts_once_however_it_is_repeated() {
+    let cluster = Cluster::start(1, "");
+    let (http, id) = (cluster.http(0), uuid(0, 0));
+    let send = |line: &str, body: &str| http.send(line, &[("Idempotency-Key", &id)], body);
+    let batch =
+        |operations: &[&Value]| send("POST /v1/batch", &json!({"operations": operations}).to_string());
+    let results = |operations: &[&Value], field: &str| {
+        let reply = batch(operations).is(200, "").json();
+        Value::from_iter(
+            reply["results"].as_array().unwrap().iter().map(|result| result.pointer(field).cloned()),
+        )
+    };
+    let add = |key: &str, by: i64| json!({"op": "increment", "key": key, "by": by});
+    let (a, b, c, d) = (add("a", 1), add("b", 1), add("c", 1), add("d", 1));
+    let set = json!({"op": "set", "key": "k", "value": "old"});
+
+    send("POST /v1/counter?key=a", "").is(200, "");
+    assert_eq!(results(&[&set, &a, &b], "/status"), json!([200, 200, 200]));
+    http.send("PUT /v1/keys/k", &[], "new").is(200, "");
+    for repeated in [&[&b][..], &[&b, &a, &set], &[&c, &set, &a, &b]] {
+        assert_eq!(results(repeated, "/status"), json!(vec![200; repeated.len()]));
+    }
+    send("POST /v1/counter?key=b", "").is(200, r#""value":1"#);
+    send("PUT /v1/value?key=k", "old").is(200, "");
+    assert_eq!(results(&[&a, &a, &add("b", 2)], "/status"), json!([422, 422, 422]));
+
+    // Increments of one key are one write, even if they outnumber the deduplication window.
+    let (two, five) = (add("n", 2), add("n", 5));
+    assert_eq!(results(&[&two, &a, &five, &two], "/body/value"), json!([2, 1, 7, 9]));
+    assert_eq!(results(&[&five, &two, &two], "/body/value"), json!([5, 7, 9]));
+    assert_eq!(results(&[&two], "/status"), json!([422]));
+    send("POST /v1/counter?key=n&by=2", "").is(422, "idempotency_key_reused");
+    for _ in 0..2 {
+        assert_eq!(results(&[&add("many", 1); 100], "/body/value"), Value::from_iter(1..=100));
+    }
+
+    let mut expire = json!({"op": "expire", "key": "c", "ttl": "1h"});
+    for other in [&expire, &json!({"op": "increment", "key": "c", "ttl": "1h"}), &add("c", i64::MAX)] {
+        batch(&[&d, &c, other]).is(422, "its own idempotency_key");
+    }
+    http.get("/v1/keys/d").is(404, "");
+    expire["idempotency_key"] = uuid(1, 0).into();
+    assert_eq!(results(&[&c, &expire], "/status"), json!([200, 200]));
+
+    let values = ["a", "b", "c", "n", "k"].map(|key| http.get(&format!("/v1/keys/{key}")).body);
+    assert_eq!(values, ["1", "1", "1", "9", "new"]);
 }
 
 #[test]
