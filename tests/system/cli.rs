@@ -6,6 +6,7 @@ use std::process::Stdio;
 use serde_json::json;
 
 use crate::program::{Place, eventually, free_address};
+use crate::terminal::AtTerminal;
 
 #[test]
 fn invalid_command_lines_exit_with_2() {
@@ -74,6 +75,26 @@ fn unreachable_cluster_is_reported_as_json() {
     let put = place.run(&["put", "k", "v", "--json", "--connect", &address]).failed(1, &address);
     assert_eq!(put.json()["outcome"], "not_applied");
     place.run(&["get", "k", "--lab", &place.text("none")]).failed(1, "there is no lab in");
+}
+
+#[test]
+fn siblings_are_never_piped_as_one_value() {
+    let place = Place::new();
+    let (_node, address) = place.lone_node();
+    let run = |arguments: &[&str]| place.run(&[arguments, &["--connect", &address]].concat());
+    for (key, value) in [("k", "v1"), ("k", "v2"), ("one", "v1 | v2")] {
+        run(&["put", key, value]).ok();
+    }
+    for arguments in [&["get", "k"][..], &["get", "aw==", "--base64"]] {
+        assert_eq!(run(arguments).failed(1, "--json").failed(1, "--latest").out, "");
+    }
+    assert_eq!(run(&["get", "k", "--latest"]).ok().out, "v2\n");
+    assert_eq!(run(&["get", "k", "--json"]).ok().json()["values"], json!(["v1", "v2"]));
+    for arguments in [&["get", "k", "one"], &["list", "", "--values"]] {
+        let out = run(arguments).ok().out;
+        assert!(out.contains("k: v1 | v2") && out.contains(r#"one: "v1 | v2""#), "{out}");
+    }
+    AtTerminal::run(&place, &["get", "k", "--connect", &address]).see("v1\r\nv2\r\n");
 }
 
 #[test]

@@ -289,5 +289,5 @@ fn hung_read_does_not_delay_requests_for_cached_keys() {
         target.run(&["get", "cold", "--deadline", "3s"]).err.contains("too slow")
     });
     target.run(&["put", "cached", "2"]).ok();
-    assert_eq!(target.run(&["get", "cached"]).ok().out.trim(), "1\n2");
+    assert_eq!(target.run(&["get", "cached", "--json"]).ok().json()["values"], serde_json::json!(["1", "2"]));
 }

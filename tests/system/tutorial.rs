@@ -23,6 +23,9 @@ const OMITTED: &str = "[…]";
 /// The sentinel printed after each command's output.
 const END: &str = "=== end of the command ===";
 
+/// Runs the command after it on a pseudo-terminal.
+const ON_TERMINAL: &str = "python3 -c 'import pty, sys; pty.spawn(sys.argv[1:])' ";
+
 /// A command on the page.
 struct Step {
     /// The line number on the page.
@@ -160,7 +163,9 @@ fn tutorial_commands_print_the_documented_output() {
     for Step { line, command, shown } in steps {
         let deadline = Instant::now() + SETTLING;
         loop {
-            let printed = shell.run(&command);
+            // `get` shows siblings only on a terminal.
+            let prefix = if only_reads(&command) { ON_TERMINAL } else { "" };
+            let printed = shell.run(&format!("{prefix}{command}"));
             if is_as_shown(&shown, &printed) {
                 break;
             }

@@ -15,12 +15,12 @@ use crate::requests::oneshot;
 /// Read the values of one or more keys
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Values are printed to stdout, one per line. The replicas that replied and the causal context, with which \
-a put can replace these values, are printed to stderr. With several keys, each key gets a single line with \
-all of this.
+The value is printed to stdout. The replicas that replied and the causal context, with which a put can \
+replace the value, are printed to stderr. With several keys, each key gets a single line with all of this.
 
-A key has several values (siblings) if it was written concurrently. To resolve them, put one value back \
-with the context.
+A key has several values (siblings) if it was written concurrently. A terminal shows one per line. In a pipe \
+or a file they would look like one value, so the command prints none and exits with code 1: use --json for all \
+of them, or --latest for the newest. To resolve them, put one value back with the context.
 
 A missing key is not an error: the exit code is 0. If too few replicas are reachable, the command retries \
 until the deadline and then exits with code 1. It gives up after one second if stdout is a terminal and \

@@ -70,7 +70,7 @@ pub(crate) fn run_all(
         if shown.json || operations.len() > 1 && answer.is_success() {
             output::line(&answer.render(operation, session.names(), shown));
         } else {
-            print(answer, operation, &session, shown.base64);
+            print(answer, operation, &session, shown.base64)?;
         }
     }
     match answers.iter().find(|answer| !answer.is_success()) {
@@ -115,7 +115,7 @@ pub(crate) fn save(
     let read = match &answer {
         Answer::Read(read) if read.available => read,
         _ => {
-            print(&answer, &operation, &session, shown.base64);
+            print(&answer, &operation, &session, shown.base64)?;
             return Err(Failure::AlreadyReported);
         }
     };
@@ -128,7 +128,7 @@ pub(crate) fn save(
     let [value] = values.as_slice() else {
         let why = match values.len() {
             0 => "has no value".to_owned(),
-            count => format!("has {count} concurrent values; use --latest to get the newest"),
+            count => has_siblings(count),
         };
         return Err(Failure::Failed(format!("{key} {why}. Nothing was written to {}", file.display())));
     };
@@ -141,9 +141,13 @@ pub(crate) fn save(
     Ok(())
 }
 
+fn has_siblings(count: usize) -> String {
+    format!("has {count} concurrent values; use --json to get all of them, or --latest to get the newest")
+}
+
 /// Prints a result as text. For a get, the values go to stdout and everything else to stderr, so that
-/// `starling get` works in a pipeline.
-fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool) {
+/// `starling get` works in a pipeline. There it fails on siblings, which would look like one value of several lines.
+fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool) -> CommandResult {
     match answer {
         Answer::Read(read) if !read.fields.is_empty() => {
             for item in text::map::by_field(&read.items()) {
@@ -156,6 +160,10 @@ fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool
         }
         Answer::Read(read) if read.available => {
             let values = answer::shown_values(read, operation);
+            if values.len() > 1 && !stdout().is_terminal() {
+                let key = text::shown(&operation.key, base64);
+                return Err(Failure::Failed(format!("{key} {}", has_siblings(values.len()))));
+            }
             for value in &values {
                 output::data_line(&printed(value, base64));
             }
@@ -173,6 +181,7 @@ fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool
         _ if answer.is_success() => output::line(&answer.line(operation, session.names(), base64)),
         _ => eprintln!("starling: {}", answer.line(operation, session.names(), base64)),
     }
+    Ok(())
 }
 
 /// Formats the replicas and their records as a table.

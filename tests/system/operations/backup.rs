@@ -336,7 +336,7 @@ fn new_keys_are_restored_in_bulk_next_to_existing_and_deleted_ones() {
 fn backup_of_format_1_is_restored() {
     let cluster = Cluster::start(1, "");
     cluster.run("restore tests/golden/backup-format-1").ok();
-    assert_eq!(cluster.run("get fruit").ok().out, "apple\npear\n");
+    assert_eq!(cluster.run("get fruit --json").ok().json()["values"], serde_json::json!(["apple", "pear"]));
 }
 
 #[test]
