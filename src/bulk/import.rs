@@ -25,6 +25,8 @@ use starling_client::{Client, Level};
 
 mod bulk;
 mod dry_run;
+mod escapes;
+mod expiry;
 mod json;
 mod layout;
 mod load;
@@ -46,7 +48,7 @@ mod window;
 use bulk::BulkWorker;
 use load::{Event, Finished, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
-pub use options::{Columns, Compression, Encoding, Format, Options};
+pub use options::{Columns, Compression, Encoding, Escapes, Format, Options};
 use queue::JobQueue;
 pub use record::KeyValue;
 use records::Records;

@@ -280,7 +280,7 @@ fn expiry_columns_are_used() {
 fn refused_records_are_not_stored() {
     let test = ImportTest::new();
     test.import("a.csv", b"key,value,ttl\ntoken,abc,60\n", &[]).failed(1, "Nothing was imported");
-    test.import("a.json", br#"{"key":"token","value":"abc","ttl":60}"#, &[]).failed(1, "--ignore-extra");
+    test.import("a.json", br#"{"key":"token","value":"abc","ttl":60}"#, &[]).failed(1, "would be lost");
     test.import("a.json", br#"[{"key":"token","flags":0,"value":"YWJj"}]"#, &[]).failed(1, "Consul");
     assert_eq!(test.get("token"), json!([]));
 
@@ -301,6 +301,11 @@ fn export_is_read_back_whole_without_any_flag() {
         &["cart", "100"][..],
         &["cart", "200", "--ttl", "1h"],
         &["cart", "\\N"],
+        &["twins", "same"],
+        &["twins", "same"],
+        &["/w==", "/g==", "--base64"],
+        &["/w==", "AA==", "--base64"],
+        &["year", "v", "--ttl", "365d"],
         &["key", "value"],
         &["typed", r#"{"S":"x"}"#],
         &[" padded", "\"\u{fffd}\""],
@@ -308,13 +313,18 @@ fn export_is_read_back_whole_without_any_flag() {
     ] {
         run(&[&["put"], words].concat());
     }
+    run(&["map", "put", "map", "eggs", "12", "--ttl", "1h"]);
+    run(&["increment", "counter", "5"]);
     let exported = run(&["export", "-"]).out;
     assert!(exported.contains(r#""values":["100","200","\\N"],"expires_at_ms":[null,"#), "{exported}");
-    let target = ImportTest::new();
-    target.import("old.tsv", b"cart\told\n", &[]).ok();
-    for written in [5, 0] {
-        assert_eq!(target.import("all.jsonl", exported.as_bytes(), &[]).ok().json()["written"], written);
-        assert_eq!(target.place.run(&["export", "-", "--connect", &target.address]).ok().out, exported);
+    for file in [&exported, &run(&["export", "-", "--siblings"]).out] {
+        let target = ImportTest::new();
+        target.import("old.tsv", b"cart\told\n", &[]).ok();
+        for written in [10, 0] {
+            let summary = target.import("all.jsonl", file.as_bytes(), &[]).ok().json();
+            assert_eq!((&summary["written"], &summary["siblings"]), (&json!(written), &json!(2)), "{file}");
+            assert_eq!(target.place.run(&["export", "-", "--connect", &target.address]).ok().out, exported);
+        }
     }
 }
 
@@ -357,7 +367,9 @@ fn exports_of_other_stores_are_recognised_and_the_manuals_recipes_convert_them()
     let files = ["consul.json", "etcd.json", "dynamodb.json", "cassandra.csv"];
     assert_eq!(recipes.clone().count(), files.len());
     for (recipe, file) in recipes.clone().zip(files) {
-        let advice = recipe.strip_prefix("jq").map_or("Cassandra", |rest| rest.split_once(file).unwrap().0);
+        let advice = recipe
+            .strip_prefix("jq")
+            .map_or("escaped with a backslash", |rest| rest.split_once(file).unwrap().0);
         let ran = test.place.run(&["import", &format!("tests/golden/exports/{file}"), "--dry-run"]);
         ran.failed(1, advice);
 

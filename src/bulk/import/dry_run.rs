@@ -59,7 +59,12 @@ impl Importer {
 }
 
 fn outcome(pair: &KeyValue) -> Loaded {
-    if pair.expires.is_some_and(|at| at <= SystemTime::now()) { Loaded::Expired } else { Loaded::Written }
+    let have_items_expired = !pair.items.is_empty() && pair.live_items().next().is_none();
+    if have_items_expired || pair.expires.is_some_and(|at| at <= SystemTime::now()) {
+        Loaded::Expired
+    } else {
+        Loaded::Written
+    }
 }
 
 fn is_too_large(pair: &KeyValue) -> bool {

@@ -1,7 +1,9 @@
 //! Reads JSON objects: one per line, concatenated, or in an array.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::io::Result as IoResult;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
@@ -11,11 +13,12 @@ use starling_core::causality::{Item, LOADED_ENTRIES_MAX};
 use starling_core::config::Limits;
 use starling_core::time::WallTime;
 use starling_text::map::FieldJson;
-use starling_text::{parse_bytes, unix_millis};
+use starling_text::{parse_bytes, parse_context, unix_millis};
 
+use super::expiry::{self, is_expiry, suggests_expiry};
 use super::options::Options;
 use super::other_tools;
-use super::record::{Fault, KeyValue, excerpt, expiry_hint, expiry_time, is_expiry};
+use super::record::{Fault, KeyValue, excerpt};
 use super::records::{BYTE_ORDER_MARK, Parser, Warn, too_long};
 use super::window::{RECORD_BYTES_MAX, Window};
 
@@ -25,6 +28,8 @@ const FIELDS: &str = "each record must be an object like {\"key\":\"K\",\"value\
 const NULLS: &str = "to leave out such records, use jq -c 'select(.value != null)' FILE";
 
 const MAP: &str = r#"write a map as {"key":"K","fields":[{"name":"N","value":"V"}]}, with strings"#;
+
+const LIST: &str = "to store a list as one value, name its field `value`";
 
 pub(super) struct JsonParser {
     pub(super) window: Window,
@@ -114,6 +119,13 @@ struct Binary {
     base64: String,
 }
 
+impl Binary {
+    fn of(raw: &RawValue) -> Option<Binary> {
+        // serde would also read the struct from a list of one string.
+        raw.get().starts_with('{').then(|| serde_json::from_str(raw.get()).ok())?
+    }
+}
+
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -141,7 +153,7 @@ impl<'a> Visitor<'a> for Object<'a> {
 impl<'a> Object<'a> {
     fn into_record(mut self, options: &Options) -> Result<KeyValue, Fault> {
         let key = self.take("key").ok_or_else(|| self.missing("key"))?;
-        if key.get().starts_with(['{', '[', 'n']) && self.read::<Binary>(key).is_err() {
+        if key.get().starts_with(['{', '[', 'n']) && Binary::of(key).is_none() {
             return Err(Fault::new("the key must be a string").at(self.offset(key)));
         }
         let mut record = KeyValue { key: self.bytes(key)?, ..KeyValue::default() };
@@ -150,31 +162,46 @@ impl<'a> Object<'a> {
             Some(value) => (record.value, record.expires) = (self.bytes(value)?, self.expiry(expiry)?),
             None => record.items = self.items(expiry)?,
         }
+        if let [Item { field: None, value, expires }] = &record.items[..] {
+            record.value = value.clone();
+            record.expires = expires.map(|at| SystemTime::UNIX_EPOCH + Duration::from_millis(at.0));
+            record.items.clear();
+        }
         let written = value.map_or("", RawValue::get);
         let of_field = |(name, _): &(Name, _)| other_tools::of_field(&name.0, written);
         let other_tool = other_tools::of_value(written.as_bytes()).or(self.fields.iter().find_map(of_field));
         if let Some(why) = other_tool.filter(|_| !options.verbatim) {
             return Err(Fault::foreign(why));
         }
-        let mut extra = self.fields.iter().filter(|(_, raw)| !options.ignore_extra && raw.get() != "null");
-        let Some((Name(name), _)) = extra.next() else { return Ok(record) };
-        let why = format!("the field {} would be lost{}", excerpt(name.as_bytes()), expiry_hint(name));
-        Err(Fault::new(why).advise("to leave out extra fields, pass --ignore-extra").general())
+        let extra = self.fields.iter().filter(|(_, raw)| !options.ignore_extra && raw.get() != "null");
+        let mut names = extra.map(|(name, _)| name.0.as_bytes());
+        let (name, advice) = match (names.clone().find(|name| suggests_expiry(name)), names.next()) {
+            (Some(name), _) => (name, expiry::CONVERT),
+            (None, Some(name)) => (name, "to leave out extra fields, pass --ignore-extra"),
+            (None, None) => return Ok(record),
+        };
+        Err(Fault::new(format!("the field {} would be lost", excerpt(name))).advise(advice).general())
     }
 
     /// Reads the `fields` of a map, or the `values` of a key with siblings.
     fn items(&mut self, expiry: Option<&'a RawValue>) -> Result<Vec<Item>, Fault> {
         let wall_time = |expires: Option<_>| expires.and_then(unix_millis).map(WallTime);
         let mut items = Vec::new();
+        let has_context = self.take_context();
         if let Some(raw) = self.take("fields") {
+            // `export --siblings` repeats a map's values in `values`.
+            self.fields.retain(|(name, _)| !has_context || name.0 != "values");
             let expires = wall_time(self.expiry(expiry)?);
-            for field in self.read::<Vec<FieldJson>>(raw).map_err(|fault| fault.advise(MAP))? {
+            for field in self.read::<Vec<&RawValue>>(raw).map_err(|fault| fault.advise(MAP))? {
+                if !field.get().starts_with('{') {
+                    return Err(Fault::new("expected an object").at(self.offset(field)).advise(MAP));
+                }
+                let field: FieldJson = self.read(field).map_err(|fault| fault.advise(MAP))?;
                 let item = field.into_item().map_err(|why| Fault::new(why).at(self.offset(raw)))?;
                 items.push(Item { expires: item.expires.or(expires), ..item });
             }
         } else {
-            let raw = self.take("values").ok_or_else(|| self.missing("value"))?;
-            let values: Vec<&RawValue> = self.read(raw)?;
+            let values = self.take_values(if has_context { 1 } else { 2 })?;
             let times: Vec<Option<&RawValue>> = match expiry.filter(|raw| raw.get() != "null") {
                 Some(raw) if raw.get().starts_with('[') => self.read(raw)?,
                 Some(raw) => vec![Some(raw)],
@@ -187,6 +214,11 @@ impl<'a> Object<'a> {
                 let expires = wall_time(self.expiry(time)?);
                 items.push(Item { field: None, value: self.bytes(value)?, expires });
             }
+            if BTreeSet::from_iter(items.iter().map(|item| &item.value)).len() < items.len() {
+                return Err(
+                    Fault::new("`values` repeats a value, but a key's siblings are distinct").advise(LIST)
+                );
+            }
         }
         // A large record takes several writes, so the nodes would refuse it only after the first had been applied.
         let max = Limits::default().record_bytes_max as usize;
@@ -195,6 +227,29 @@ impl<'a> Object<'a> {
             return Err(Fault::new(why));
         }
         Ok(items)
+    }
+
+    /// Removes `values`, provided that it is exactly as an export writes it. Any other list is not meant as siblings.
+    fn take_values(&mut self, count_min: usize) -> Result<Vec<&'a RawValue>, Fault> {
+        let is_exact = self.fields.iter().any(|(name, _)| name.0 == "values");
+        let raw = self.take("values").ok_or_else(|| self.missing("value"))?;
+        let is_bytes = |raw: &&RawValue| raw.get().starts_with('"') || Binary::of(raw).is_some();
+        match self.read::<Vec<&RawValue>>(raw) {
+            Ok(values) if is_exact && values.len() >= count_min && values.iter().all(is_bytes) => Ok(values),
+            _ => {
+                let why = "`values`, in lower case, holds the siblings of an exported key, and must list two or more \
+                           strings or base64 objects";
+                Err(Fault::new(why).at(self.offset(raw)).advise(LIST))
+            }
+        }
+    }
+
+    /// Removes the causal context that `export --siblings` writes, and returns whether there was one.
+    fn take_context(&mut self) -> bool {
+        let is_context = |text: String| parse_context(&text).is_ok_and(|context| context.peek().is_some());
+        let mut fields = self.fields.iter();
+        let at = fields.position(|(name, raw)| name.0 == "context" && self.read(raw).is_ok_and(is_context));
+        at.map(|at| self.fields.remove(at)).is_some()
     }
 
     /// Removes a field, preferring the exact spelling of its name.
@@ -224,7 +279,7 @@ impl<'a> Object<'a> {
     fn bytes(&self, raw: &'a RawValue) -> Result<Bytes, Fault> {
         match raw.get().as_bytes() {
             [b'"', ..] => self.read::<String>(raw).map(Bytes::from),
-            [b'{', ..] if let Ok(Binary { base64 }) = serde_json::from_str(raw.get()) => {
+            _ if let Some(Binary { base64 }) = Binary::of(raw) => {
                 parse_bytes(&base64, true).map_err(|why| Fault::new(why).at(self.offset(raw)))
             }
             b"null" => Err(Fault::new("the value is null").at(self.offset(raw)).advise(NULLS)),
@@ -233,8 +288,8 @@ impl<'a> Object<'a> {
         }
     }
 
-    fn expiry(&self, raw: Option<&RawValue>) -> Result<Option<std::time::SystemTime>, Fault> {
+    fn expiry(&self, raw: Option<&RawValue>) -> Result<Option<SystemTime>, Fault> {
         let Some(raw) = raw.filter(|raw| raw.get() != "null") else { return Ok(None) };
-        expiry_time(raw.get().trim_matches('"').as_bytes()).map_err(|fault| fault.at(self.offset(raw)))
+        expiry::parse(raw.get().trim_matches('"').as_bytes()).map_err(|fault| fault.at(self.offset(raw)))
     }
 }

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use csv::ByteRecord;
 
+use super::expiry::{self, is_expiry, suggests_expiry};
 use super::json::JsonParser;
-use super::options::{Columns, Encoding, Format, Options};
-use super::record::{excerpt, expiry_hint, is_expiry, without_padding};
+use super::options::{Columns, Encoding, Escapes, Format, Options};
+use super::record::{excerpt, without_padding};
 use super::records::Parser;
 use super::table::{Table, TableParser, csv_reader, is_filled};
 use super::window::Window;
@@ -32,6 +33,11 @@ pub(super) fn detect(
 ) -> Result<Box<dyn Parser>, Error> {
     let (name, failed) = (name_of(path), |error| unreadable(path, &error));
     let length = first_line(&mut window).map_err(failed)?;
+    if options.escapes == Some(Escapes::Decode) && options.format == Some(Format::Csv) {
+        return Err(Error::Usage(
+            "--escapes decode applies only to tab-separated text, not to CSV".to_owned(),
+        ));
+    }
     let first = &window.text()[..length];
     let (format, has_tab) = (options.format.or(Format::of_name(path)), first.contains(&b'\t'));
     let is_json = match first.trim_ascii_start() {
@@ -41,14 +47,24 @@ pub(super) fn detect(
         _ => format == Some(Format::Jsonl),
     };
     if is_json {
-        if options.columns.is_some() || options.delimiter.is_some() || options.base64 {
+        if options.columns.is_some()
+            || options.delimiter.is_some()
+            || options.escapes.is_some()
+            || options.base64
+        {
             return Err(Error::Usage(format!(
-                "--columns, --delimiter and --base64 apply only to tables, but {name} is JSON, which has binary \
-                 data as {{\"base64\":\"...\"}}"
+                "--columns, --delimiter, --escapes and --base64 apply only to tables, but {name} is JSON, which has \
+                 binary data as {{\"base64\":\"...\"}}"
             )));
         }
         return Ok(Box::new(JsonParser { window, is_in_array: false }));
     }
+    // Text with escapes has no quoting, whatever the file is called.
+    let options = &match options.escapes {
+        Some(Escapes::Decode) => Options { format: Some(Format::Tsv), ..options.clone() },
+        _ => options.clone(),
+    };
+    let format = options.format.or(format);
     let is_tsv = format != Some(Format::Csv) && has_tab || options.format == Some(Format::Tsv);
     // A program that writes to a pipe may pause after its first record, so do not wait for more.
     let is_enough = is_tsv && first.trim_ascii().contains(&b'\t');
@@ -125,7 +141,11 @@ impl Finder<'_> {
         };
         let is_csv = self.format == Some(Format::Csv) || delimiter != b'\t' && self.options.format.is_none();
         let (width, names) = (key.max(value) + 1, [b"key".into(), b"value".into()]);
-        Table { delimiter, is_csv, key, value, width, names, ..Table::default() }
+        // A file that is merely named .csv may still be the tab-separated output of `mysql --batch`.
+        let has_no_escapes = self.options.verbatim
+            || is_csv && (delimiter != b'\t' || self.options.format == Some(Format::Csv));
+        let escapes = self.options.escapes.or(has_no_escapes.then_some(Escapes::Keep));
+        Table { delimiter, is_csv, escapes, key, value, width, names, ..Table::default() }
     }
 
     /// Looks for a row that names the columns. Returns the rows up to and including it, and its end.
@@ -165,13 +185,13 @@ impl Finder<'_> {
         }
         let others = || header.iter().enumerate().filter(|(at, _)| ![table.key, table.value].contains(at));
         let expiry = others().find(|(_, name)| is_expiry(without_padding(name))).map(|(at, _)| at);
-        let named = others().filter(|(at, name)| Some(*at) != expiry && is_filled(name));
-        let extra = listed(named.map(|(_, name)| name));
+        let named =
+            || others().filter(|(at, name)| Some(*at) != expiry && is_filled(name)).map(|(_, name)| name);
+        let extra = listed(named());
         if !extra.is_empty() && !self.options.ignore_extra && self.options.columns.is_none() {
-            let hint = expiry_hint(&extra);
-            return Err(format!(
-                "these columns would be lost: {extra}{hint}. --ignore-extra leaves them out"
-            ));
+            let advice =
+                if named().any(suggests_expiry) { expiry::CONVERT } else { "--ignore-extra leaves them out" };
+            return Err(format!("these columns would be lost: {extra}; {advice}"));
         }
         // If trailing empty cells always counted as columns, a value that contains the delimiter would spill into
         // them, and --ignore-extra would truncate it.
@@ -207,7 +227,7 @@ impl Finder<'_> {
             None if !table.is_pairs && (delimiter != b'\t' || filled(&row) != 2) => {
                 return Err(format!(
                     "{NO_HEADER}. If the first row is a header, pass two of its names as --columns KEY,VALUE; if it is \
-                     a record, pass --columns 1,2. That row is {shown}"
+                     a record, pass --columns 1,2. Either leaves out all other columns. That row is {shown}"
                 ));
             }
             None => {}

@@ -47,7 +47,8 @@ impl Job {
         at: Instant,
         result: Result<Loaded, NotLoaded>,
     ) -> Finished {
-        Finished { line: self.line, position: self.position, bytes: self.bytes(), started, at, result }
+        let (bytes, has_siblings) = (self.bytes(), self.pair.has_siblings());
+        Finished { line: self.line, position: self.position, bytes, has_siblings, started, at, result }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -73,6 +74,7 @@ pub(super) struct Finished {
     pub(super) line: u64,
     pub(super) position: u64,
     pub(super) bytes: u64,
+    pub(super) has_siblings: bool,
     /// When the first attempt began.
     pub(super) started: Instant,
     /// When the last attempt ended. The import may handle the event much later than this, if it is blocked
@@ -355,6 +357,7 @@ mod tests {
             line: 1,
             position: 0,
             bytes: 0,
+            has_siblings: false,
             started: at(started),
             at: at(end),
             result,

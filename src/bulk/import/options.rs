@@ -10,12 +10,14 @@ pub struct Options {
     pub encoding: Option<Encoding>,
     pub columns: Option<Columns>,
     pub delimiter: Option<u8>,
+    pub escapes: Option<Escapes>,
     pub prefix: String,
     pub base64: bool,
     pub trim: bool,
     pub ignore_extra: bool,
     pub allow_repeated_keys: bool,
     pub allow_early_expiry: bool,
+    pub allow_distant_expiry: bool,
     pub verbatim: bool,
 }
 
@@ -38,6 +40,13 @@ impl Format {
             _ => None,
         }
     }
+}
+
+/// What backslashes mean in tab-separated text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Escapes {
+    Decode,
+    Keep,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use memchr::memchr_iter;
 use starling_text::parse_bytes;
 
+use super::escapes::NULL;
 use super::options::extension;
 
 const REDIS: &str = "it holds Redis data (RDB, AOF or RESP). Start redis-server on an RDB or AOF file, and run \
@@ -23,10 +23,10 @@ const DYNAMODB: &str = "this looks like data of DynamoDB, which wraps each attri
     key, sort key and value in \
     jq -c '(.Item // .Items[]) | {key: ([.id[], .sort[]?] | join(\"/\")), value: .body.S}' FILE";
 
-const CASSANDRA: &str = "this looks like the backslash escapes of Cassandra's COPY TO; docs/applications/import.md \
-    shows how to convert the file";
+const SQL: &str =
+    r"\N means NULL in a dump of PostgreSQL or MySQL; leave out such rows, or give them a value";
 
-const SQL: &str = r"\N means NULL in a dump of PostgreSQL or MySQL, whose backslash escapes an import does not decode; export CSV instead";
+pub(super) const TAR_HEADER_BYTES: usize = 512;
 
 pub(super) fn of_name(path: &Path) -> Option<&'static str> {
     let is_redis = matches!(&*extension(path), "rdb" | "aof" | "manifest") || path.ends_with("appendonlydir");
@@ -48,14 +48,31 @@ pub(super) fn of_first_bytes(head: &[u8], has_encoding: bool) -> Option<&'static
         (b"\xff\xfe\0\0", "it is UTF-32; use iconv -f UTF-32 -t UTF-8 FILE | starling import -"),
     ];
     match head {
+        _ if is_tar(head) => Some("it is a tar archive; extract it first"),
         _ if let Some((_, why)) = MAGIC.iter().find(|(magic, _)| head.starts_with(magic)) => Some(why),
         [b'*', b'0'..=b'9', b'\r', b'\n', b'$', ..] => Some(REDIS),
-        [0, ..] | [_, 0, ..] if !has_encoding => Some(
-            "it starts with NUL bytes, as UTF-16 without a byte-order mark does; pass --encoding utf-16le, utf-16be \
-             or binary, or convert it with iconv",
-        ),
+        _ if has_encoding => None,
+        [1..=255, 0, 1..=255, 0, ..] => {
+            Some("it looks like UTF-16 without a byte-order mark; pass --encoding utf-16le")
+        }
+        [0, 1..=255, 0, 1..=255, ..] => {
+            Some("it looks like UTF-16 without a byte-order mark; pass --encoding utf-16be")
+        }
+        [0, ..] | [_, 0, ..] => {
+            Some("it starts with NUL bytes, so it is not UTF-8 text; convert it with iconv")
+        }
         _ => None,
     }
+}
+
+/// Verifies the checksum of a tar header, because the oldest tar format has no magic bytes.
+fn is_tar(head: &[u8]) -> bool {
+    let Some(header) = head.get(..TAR_HEADER_BYTES).filter(|header| header.contains(&0)) else {
+        return false;
+    };
+    let (before, checksum, after) = (&header[..148], &header[148..156], &header[156..]);
+    let sum = before.iter().chain(&[b' '; 8]).chain(after).map(|byte| u32::from(*byte)).sum();
+    u32::from_str_radix(String::from_utf8_lossy(checksum).trim_matches([' ', '\0']), 8) == Ok(sum)
 }
 
 /// Advice for a JSON object that has this field, and no key or no value.
@@ -81,7 +98,7 @@ pub(super) fn of_field(field: &str, value: &str) -> Option<&'static str> {
 /// The fault of a cell, or of a JSON value as it is written.
 pub(super) fn of_value(value: &[u8]) -> Option<&'static str> {
     match value {
-        br"\N" => Some(SQL),
+        NULL => Some(SQL),
         [b'{', b'"', b'S' | b'N' | b'B', b'"', b':', b'"', text @ .., b'"', b'}']
             if !text.contains(&b',') =>
         {
@@ -89,15 +106,4 @@ pub(super) fn of_value(value: &[u8]) -> Option<&'static str> {
         }
         _ => None,
     }
-}
-
-/// The fault of a CSV row as it is written. Windows paths, and JSON with properly doubled quotes, do not count.
-pub(super) fn of_csv_row(row: &[u8], delimiter: u8) -> Option<&'static str> {
-    let is_boundary = |byte: &u8| [b'"', b'\r', b'\n', delimiter].contains(byte);
-    let is_escape = |at: usize| match &row[at + 1..] {
-        [b'"', next, ..] => !is_boundary(next),
-        [b'\\', b'n' | b'r' | b't', ..] => !row[..at].last().is_none_or(is_boundary),
-        rest => rest.starts_with(br"\\\"),
-    };
-    memchr_iter(b'\\', row).any(is_escape).then_some(CASSANDRA)
 }

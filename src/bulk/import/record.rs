@@ -1,11 +1,11 @@
 //! A record of the input, and the errors from reading one.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use starling_core::causality::Item;
 
-pub(super) const VERBATIM: &str = "to store such text as it is written, pass --verbatim";
+pub(super) const VERBATIM: &str = "if such text is meant exactly as it is written, pass --verbatim";
 
 /// The content of a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,6 +15,18 @@ pub struct KeyValue {
     pub expires: Option<SystemTime>,
     /// The values of a map, or of a key with siblings. `value` is then empty.
     pub items: Vec<Item>,
+}
+
+impl KeyValue {
+    /// Whether several of the values have not expired, and the key is not a map.
+    pub(super) fn has_siblings(&self) -> bool {
+        self.items.iter().all(|item| item.field.is_none()) && self.live_items().nth(1).is_some()
+    }
+
+    pub(super) fn live_items(&self) -> impl Iterator<Item = &Item> {
+        let now = || starling_text::unix_millis(SystemTime::now());
+        self.items.iter().filter(move |item| item.expires.is_none_or(|at| Some(at.0) > now()))
+    }
 }
 
 /// Why a record is not imported.
@@ -52,9 +64,10 @@ impl Fault {
         Fault { advice: Some(advice), ..self }
     }
 
-    /// Text that probably means something else than it says, and so does the rest of its file.
+    /// Text that probably means something else than it says, and so does the rest of its file. The error does not
+    /// offer `--verbatim`, which would store the text undecoded.
     pub(super) fn foreign(why: &str) -> Fault {
-        Fault::new(why).advise(VERBATIM).fatal_if(true)
+        Fault::new(why).fatal_if(true)
     }
 
     pub(super) fn general(self) -> Fault {
@@ -64,31 +77,6 @@ impl Fault {
     pub(super) fn fatal_if(self, is_fatal: bool) -> Fault {
         if is_fatal { Fault { kind: FaultKind::Fatal, ..self } } else { self }
     }
-}
-
-/// Whether a name is `expires_at_ms` in any spelling, such as `Expires At Ms` or `expiresAtMs`.
-pub(super) fn is_expiry(name: &[u8]) -> bool {
-    name.iter().filter(|byte| !b" _-".contains(byte)).map(u8::to_ascii_lowercase).eq(*b"expiresatms")
-}
-
-/// Parses a number of milliseconds since 1970. An empty text means never.
-pub(super) fn expiry_time(text: &[u8]) -> Result<Option<SystemTime>, Fault> {
-    let millis = str::from_utf8(without_padding(text)).unwrap_or("?");
-    // pandas writes a column of integers as floats if some of its cells are empty.
-    let number = millis.strip_suffix(".0").unwrap_or(millis).parse().ok();
-    match number.and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))) {
-        None if !millis.is_empty() => {
-            Err(Fault::new("`expires_at_ms` must be whole milliseconds since 1970"))
-        }
-        time => Ok(time),
-    }
-}
-
-/// Advice for a column or field that is not imported, if its name suggests an expiry.
-pub(super) fn expiry_hint(name: &str) -> &'static str {
-    let name = name.to_lowercase();
-    let is_expiry = name.contains("expir") || name.contains("ttl");
-    if is_expiry { "; only expires_at_ms, in milliseconds since 1970, makes a value expire" } else { "" }
 }
 
 /// Trims white space, including zero-width spaces, from both ends. Binary data is returned unchanged.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Result as IoResult};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
 use encoding_rs::UTF_8;
 use serde::{Deserialize, Serialize};
@@ -13,11 +12,8 @@ use super::options::{Encoding, Options};
 use super::record::{Fault, FaultKind, KeyValue, excerpt, without_padding};
 use super::repeats::{Fingerprint, SeenKeys};
 use super::window::{RECORD_BYTES_MAX, Window};
-use super::{layout, source, unreadable};
+use super::{expiry, layout, source, unreadable};
 use crate::Error;
-
-/// A moment in 1973. A timestamp in seconds, or a duration, lands before it when it is read as milliseconds.
-const PLAUSIBLE_EXPIRY_MIN: Duration = Duration::from_secs(100_000_000);
 
 pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
@@ -153,9 +149,7 @@ impl Records {
         if record.key.is_empty() {
             return Err(Fault::new("the key is empty"));
         }
-        if !options.allow_early_expiry {
-            check_expiry(&record)?;
-        }
+        expiry::check(&record, options)?;
         if !options.prefix.is_empty() {
             record.key = [options.prefix.as_bytes(), &record.key].concat().into();
         }
@@ -179,6 +173,10 @@ pub(super) fn too_long() -> Fault {
 fn check_encoding(text: &[u8], encoding: Encoding) -> Result<(), Fault> {
     let fault = match encoding {
         Encoding::Binary => None,
+        _ if let Some(at) = memchr::memchr(0, text) => {
+            let why = "a NUL byte, so the input is not text; unpack an archive first, and write binary data as base64";
+            return Err(Fault::new(why).at(at).fatal_if(true));
+        }
         Encoding::Text(encoding) if encoding == UTF_8 => str::from_utf8(text).err().map(|error| {
             let why = "invalid UTF-8; if the file uses another encoding, specify it, for example --encoding \
                        windows-1252 (used by Excel in Western Europe and America)";
@@ -189,15 +187,4 @@ fn check_encoding(text: &[u8], encoding: Encoding) -> Result<(), Fault> {
         }),
     };
     fault.map_or(Ok(()), |fault| Err(fault.general()))
-}
-
-fn check_expiry(record: &KeyValue) -> Result<(), Fault> {
-    let of_items = record.items.iter().filter_map(|item| Some(Duration::from_millis(item.expires?.0)));
-    let of_value = record.expires.and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok());
-    if of_items.chain(of_value).any(|since_1970| since_1970 < PLAUSIBLE_EXPIRY_MIN) {
-        let why = "expires_at_ms is in the early 1970s; it counts milliseconds since 1970, not seconds or a duration. \
-                   Convert it, or pass --allow-early-expiry to skip such records as expired";
-        return Err(Fault::new(why).general());
-    }
-    Ok(())
 }

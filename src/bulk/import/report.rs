@@ -15,6 +15,8 @@ pub struct Summary {
     pub records: u64,
     pub written: u64,
     pub unchanged: u64,
+    /// Written or unchanged keys that have siblings.
+    pub siblings: u64,
     /// Records that were skipped because they have expired.
     pub expired: u64,
     pub failed: u64,
@@ -111,6 +113,7 @@ impl<'a> Report<'a> {
         match &finished.result {
             Ok(loaded) => {
                 self.summary.bytes += finished.bytes;
+                self.summary.siblings += u64::from(finished.has_siblings);
                 match loaded {
                     Loaded::Written => self.summary.written += 1,
                     Loaded::Unchanged => self.summary.unchanged += 1,

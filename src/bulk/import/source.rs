@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Cursor, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::rc::Rc;
@@ -33,22 +33,39 @@ pub(super) fn decode(
             // The decoder refuses a window above 128 MiB, as `zstd -d` does.
             Compression::Zstd => Box::new(zstd::Decoder::new(raw)?),
         });
-    let head = bytes.fill_buf()?;
-    if let Some(why) = other_tools::of_first_bytes(head, options.encoding.is_some()) {
+    let head = read_head(&mut bytes)?;
+    if let Some(why) = other_tools::of_first_bytes(&head, options.encoding.is_some()) {
         return Err(std::io::Error::other(why));
     }
+    let marked = encoding_rs::Encoding::for_bom(&head).map(|(marked, _)| marked);
+    let bytes = Cursor::new(head).chain(bytes);
     let named = match options.encoding {
         Some(Encoding::Binary) => return Ok((Box::new(bytes), Encoding::Binary)),
         Some(Encoding::Text(named)) if named != UTF_8 => Some(named),
         _ => None,
     };
-    let encoding = encoding_rs::Encoding::for_bom(head).map(|(marked, _)| marked).or(named).unwrap_or(UTF_8);
+    let encoding = marked.or(named).unwrap_or(UTF_8);
     let text = DecodeReaderBytesBuilder::new()
         .encoding((encoding != UTF_8).then_some(encoding))
         .utf8_passthru(true)
         .strip_bom(true)
         .build(bytes);
     Ok((Box::new(text), Encoding::Text(encoding)))
+}
+
+/// Reads enough to recognise an archive, but does not wait for more than a line, after which a pipe may pause.
+fn read_head(bytes: &mut impl BufRead) -> std::io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    while head.len() < other_tools::TAR_HEADER_BYTES && !head.contains(&b'\n') {
+        let chunk = bytes.fill_buf()?;
+        let length = chunk.len();
+        if length == 0 {
+            break;
+        }
+        head.extend_from_slice(chunk);
+        bytes.consume(length);
+    }
+    Ok(head)
 }
 
 /// A file that counts the bytes read, and whose reads fail once the import is interrupted. This makes Ctrl-C

@@ -1,16 +1,20 @@
 //! Reads the rows of CSV and of tab-separated text.
 
+use std::borrow::Cow;
 use std::io::Result as IoResult;
 
 use bytes::Bytes;
 use csv::{ByteRecord, ReaderBuilder};
 use memchr::memchr_iter;
 
-use super::options::{Encoding, Format, Options};
-use super::other_tools;
-use super::record::{Fault, KeyValue, VERBATIM, expiry_time, without_padding};
+use super::options::{Encoding, Escapes, Format, Options};
+use super::record::{Fault, KeyValue, VERBATIM, without_padding};
 use super::records::{BYTE_ORDER_MARK, Parser, Warn, too_long};
 use super::window::{RECORD_BYTES_MAX, Window};
+use super::{escapes, expiry, other_tools};
+
+const ESCAPED_QUOTE: &str = "a quote is escaped with a backslash, but CSV doubles it; convert the file, as \
+    docs/applications/import.md shows";
 
 /// The structure of a table. Columns count from 0.
 #[derive(Default)]
@@ -18,6 +22,8 @@ pub(super) struct Table {
     pub(super) delimiter: u8,
     /// Whether quotes around a cell are removed.
     pub(super) is_csv: bool,
+    /// `None` if backslashes may or may not be escapes.
+    pub(super) escapes: Option<Escapes>,
     /// Whether everything after the first tab is the value.
     pub(super) is_pairs: bool,
     pub(super) key: usize,
@@ -53,9 +59,6 @@ impl TableParser {
 
     /// Refuses the misplaced quotes that the `csv` crate silently drops, and text with another kind of quoting.
     fn check_csv(&self, row: &[u8], options: &Options) -> Result<(), Fault> {
-        if let Some(why) = other_tools::of_csv_row(row, self.table.delimiter).filter(|_| !options.verbatim) {
-            return Err(Fault::foreign(why));
-        }
         if row.starts_with(BYTE_ORDER_MARK) {
             return Err(Fault::new("a byte-order mark starts this row; import joined files one by one"));
         }
@@ -64,6 +67,11 @@ impl TableParser {
             if row.get(at) != Some(&b'"') {
                 if cell.starts_with(b" ") && cell.trim_ascii_start().starts_with(b"\"") && !options.verbatim {
                     return Err(Fault::foreign("remove the space before the quotes of this cell").at(at));
+                }
+                let mut quotes = memchr_iter(b'"', cell);
+                if let Some(quote) = quotes.find(|quote| cell[..*quote].ends_with(b"\\") && !options.verbatim)
+                {
+                    return Err(Fault::foreign(ESCAPED_QUOTE).at(at + quote));
                 }
                 at += cell.len() + 1;
                 continue;
@@ -77,6 +85,9 @@ impl TableParser {
                 }
             };
             if row.get(at).is_some_and(|next| *next != self.table.delimiter) {
+                if row[..at].ends_with(br#"\""#) {
+                    return Err(Fault::foreign(ESCAPED_QUOTE).at(at - 1));
+                }
                 let why = "unexpected text after the closing quote; to include a quote in a cell, double it";
                 let may_hide_rows = row.contains(&b'\n') || memchr_iter(b'"', row).count() % 2 == 1;
                 return Err(Fault::new(why).at(at).fatal_if(may_hide_rows));
@@ -106,6 +117,22 @@ impl TableParser {
             warn("quotes around values are stored as part of them; --format csv removes them");
         } else if is_pairs && memchr::memchr(b'\t', value).is_some() {
             warn("everything after the first tab is stored as the value; --columns chooses two columns");
+        }
+        Ok(())
+    }
+
+    /// Refuses a row whose backslashes would be misread.
+    fn check_escapes(&self) -> Result<(), Fault> {
+        let (table, is_decoded) = (&self.table, self.table.escapes == Some(Escapes::Decode));
+        self.cells.iter().try_for_each(|cell| escapes::check_complete(cell, is_decoded))?;
+        let columns = [table.key, table.value].into_iter().chain(table.expiry);
+        let mut cells = columns.filter_map(|at| self.cells.get(at));
+        if !is_decoded {
+            return cells.try_for_each(escapes::check_unambiguous);
+        }
+        // A tab within a value would have been escaped.
+        if table.is_pairs && cells.any(|cell| cell.contains(&b'\t')) {
+            return Err(Fault::new("the line has more than two columns; --columns chooses two").general());
         }
         Ok(())
     }
@@ -179,7 +206,11 @@ impl Parser for TableParser {
             return Ok(None);
         }
         let [key, value] = [table.key, table.value].map(|at| cells.get(at).unwrap_or_default());
-        if !table.is_csv && options.format != Some(Format::Tsv) && !options.verbatim {
+        if table.escapes != Some(Escapes::Keep) {
+            self.check_escapes()?;
+        }
+        let is_decoded = table.escapes == Some(Escapes::Decode);
+        if !table.is_csv && options.format != Some(Format::Tsv) && !options.verbatim && !is_decoded {
             self.check_tsv(key, value, warn)?;
         }
         self.check_columns(options)?;
@@ -192,14 +223,21 @@ impl Parser for TableParser {
                 let why = "a space follows the delimiter, as in the header; --trim removes it";
                 return Err(Fault::new(why).advise(VERBATIM).general());
             }
-            if let Some(why) = other_tools::of_value(value) {
+            if let Some(why) =
+                other_tools::of_value(value).filter(|_| options.escapes.is_none() || value != escapes::NULL)
+            {
                 return Err(Fault::foreign(why));
             }
         }
-        let expires = table.expiry.and_then(|at| cells.get(at)).map_or(Ok(None), expiry_time)?;
-        let bytes = |cell: &[u8]| match options.base64 {
-            true => starling_text::parse_bytes(&String::from_utf8_lossy(cell), true).map_err(Fault::new),
-            false => Ok(Bytes::copy_from_slice(cell)),
+        let expiry = table.expiry.and_then(|at| cells.get(at));
+        let expires =
+            expiry.filter(|cell| !is_decoded || *cell != escapes::NULL).map_or(Ok(None), expiry::parse)?;
+        let bytes = |cell| {
+            let cell = if is_decoded { escapes::decode(cell)? } else { Cow::Borrowed(cell) };
+            match options.base64 {
+                true => starling_text::parse_bytes(&String::from_utf8_lossy(&cell), true).map_err(Fault::new),
+                false => Ok(Bytes::copy_from_slice(&cell)),
+            }
         };
         Ok(Some(KeyValue { key: bytes(key)?, value: bytes(value)?, expires, items: Vec::new() }))
     }

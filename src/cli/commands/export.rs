@@ -27,7 +27,7 @@ skipped.
 
 A key with concurrent values (siblings) has \"values\" instead of \"value\", oldest first. If any of them expires, \
 \"expires_at_ms\" is a list too, with null for those that do not. --siblings writes \"values\" and \"context\" for \
-every key; `import` cannot read that format.
+every key.
 
 --format resp writes commands for `redis-cli --pipe`, which recreate the keys with their types, databases \
 and expiry times. --prefix is then the gateway's prefix, and is removed from the keys. Redis cannot hold maps or \

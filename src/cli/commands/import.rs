@@ -13,7 +13,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_bulk::import::{self, Columns, Encoding, Importer, Options, Summary};
 use starling_core::wire::client::Level;
 use starling_redis::migration::Url;
-use starling_text::to_line;
+use starling_text::{counted, to_line};
 
 use self::redis::RedisArgs;
 use crate::args::connection::ConnectionArgs;
@@ -29,7 +29,7 @@ Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objec
 and \"value\", either one per line or in an array. If a table has a header row, the columns named key and \
 value are used, in any order. In JSON, a value that is an object or an array is stored as its text. A column \
 or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records are \
-skipped.
+skipped. The field \"values\" is only for a key's concurrent values (siblings), as `starling export` writes them.
 
 Lines that are malformed, or that would lose data or be misread, are reported by line number and not stored, \
 and the exit code is then 1. Values that are already stored are skipped, so it is safe to repeat an import \
@@ -44,6 +44,7 @@ Examples:
   starling import packages.jsonl --lab ./lab
   starling import words.tsv --w all --connect 10.0.0.1:7400
   starling import prices.csv.gz --columns sku,price --lab ./lab
+  starling import dump.tsv --escapes decode --lab ./lab
   starling import big.jsonl --resume big.progress --lab ./lab
   starling import redis://127.0.0.1:6379/0 --prefix shop/ --lab ./lab")]
 pub(crate) struct ImportArgs {
@@ -104,6 +105,14 @@ enum Compression {
     Zstd,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Escapes {
+    /// Decode escapes such as `\n` and `\t`, which PostgreSQL, MySQL and jq write
+    Decode,
+    /// Backslashes are ordinary text
+    Keep,
+}
+
 #[derive(Debug, Default, PartialEq, clap::Args)]
 #[command(next_help_heading = "Accept input that is refused by default")]
 struct AcceptArgs {
@@ -116,6 +125,9 @@ struct AcceptArgs {
     /// Skip records as expired even if their expires_at_ms is before March 1973, as a time in seconds is
     #[arg(long)]
     allow_early_expiry: bool,
+    /// Accept an expires_at_ms after the year 9999, although a time in microseconds or nanoseconds looks the same
+    #[arg(long)]
+    allow_distant_expiry: bool,
     /// Store text as it is written, even if it looks like a header, or like another tool's quoting or encoding
     #[arg(long)]
     verbatim: bool,
@@ -140,6 +152,9 @@ struct LayoutArgs {
     /// UTF-16 with a byte-order mark]
     #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
     encoding: Option<Encoding>,
+    /// What backslashes mean in tab-separated text [default: refuse lines that may have escapes]
+    #[arg(long)]
+    escapes: Option<Escapes>,
     /// Remove white space around keys and values
     #[arg(long, conflicts_with = "base64")]
     trim: bool,
@@ -190,8 +205,14 @@ impl ImportArgs {
     }
 
     fn import(self, interrupt: &Interrupt) -> CommandResult {
-        let LayoutArgs { format, compression, columns, delimiter, encoding, trim } = self.layout;
-        let AcceptArgs { ignore_extra, allow_repeated_keys, allow_early_expiry, verbatim } = self.accept;
+        let LayoutArgs { format, compression, columns, delimiter, encoding, escapes, trim } = self.layout;
+        let AcceptArgs {
+            ignore_extra,
+            allow_repeated_keys,
+            allow_early_expiry,
+            allow_distant_expiry,
+            verbatim,
+        } = self.accept;
         let compression = compression.map(|compression| match compression {
             Compression::None => import::Compression::None,
             Compression::Gzip => import::Compression::Gzip,
@@ -202,6 +223,10 @@ impl ImportArgs {
             Format::Csv => import::Format::Csv,
             Format::Jsonl => import::Format::Jsonl,
         });
+        let escapes = escapes.map(|escapes| match escapes {
+            Escapes::Decode => import::Escapes::Decode,
+            Escapes::Keep => import::Escapes::Keep,
+        });
         let importer = Importer {
             file: self.file,
             options: Options {
@@ -210,12 +235,14 @@ impl ImportArgs {
                 encoding,
                 columns,
                 delimiter,
+                escapes,
                 prefix: self.prefix.unwrap_or_default(),
                 base64: self.base64,
                 trim,
                 ignore_extra,
                 allow_repeated_keys,
                 allow_early_expiry,
+                allow_distant_expiry,
                 verbatim,
             },
             in_flight: self.in_flight,
@@ -290,9 +317,12 @@ fn summary_text(summary: &Summary) -> String {
     counts + &exceptions_text(summary)
 }
 
-/// Lists the records that were not stored, each kind after a semicolon.
+/// Counts the keys with siblings and the records that were not stored, each kind after a semicolon.
 fn exceptions_text(summary: &Summary) -> String {
     let mut summary_text = String::new();
+    if summary.siblings > 0 {
+        summary_text += &format!("; {} with concurrent values (siblings)", counted(summary.siblings, "key"));
+    }
     if summary.expired > 0 {
         summary_text += &format!("; {} skipped as expired", summary.expired);
     }

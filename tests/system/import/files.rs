@@ -90,6 +90,15 @@ fn keys_and_values_are_stored_as_the_format_defines_them() {
             r"k=C:\new\table|C:\dir\=\\nas",
         ),
         ("a.csv", br#"1,"{""say"":""\""hi\""\n""}""#, "--columns 1,2", r#"1={"say":"\"hi\"\n"}"#),
+        ("a.csv", br#"1,"{""dir"":""C:\\temp""}""#, "--columns 1,2", r#"1={"dir":"C:\\temp"}"#),
+        ("a.csv", br"1,two\\nlines\\\\", "--columns 1,2", r"1=two\\nlines\\\\"),
+        ("a.tsv", b"k\tC:\\data\n", "", r"k=C:\data"),
+        ("a.tsv", b"k\t\\N\nl\ta\\nb\\\n", "--verbatim", r"k=\N|l=a\nb\"),
+        ("a.tsv", b"a\\tb\t\"\\\\n\\r\\0\\\\\nl\t\\\\N\n", "--escapes decode", "a\tb=\"\\n\r\0\\|l=\\N"),
+        ("a.tsv", b"key\tvalue\texpires_at_ms\nk\tv\t\\N\n", "--escapes decode", "k=v"),
+        ("a.tsv", b"aw==\tSGVs\\nbG8=\n", "--escapes decode --base64", "k=Hello"),
+        ("a.tsv", b"k\ta\0b\n", "--encoding binary", "k=a\0b"),
+        ("a.csv", b"key,value,expires_at_ms\nk,v,253402300799999\n", "", "k=v"),
         ("a.csv", b"key,value\nk,v\n", "--prefix users/", "users/k=v"),
         ("a.csv", b"1,\"x; y\"\n", "--columns 1,2", "1=x; y"),
         ("a", b"{k}\tv\rw\nl\t\nm\t[1;2],key,value\n", "", "{k}=v\rw|l=|m=[1;2],key,value"),
@@ -108,9 +117,8 @@ fn keys_and_values_are_stored_as_the_format_defines_them() {
 
 #[test]
 fn input_that_would_be_lost_or_misread_needs_the_flag_that_its_error_names() {
-    let consul = r#"[{"key":"k","flags":0,"value":"dg=="}]"#;
     for (name, content, cause, flag, expected) in [
-        ("a.csv", "key,value,ttl\nk,v,60\n", "\"ttl\"; only expires_at_ms", "--ignore-extra", "k=v"),
+        ("a.csv", "key,value,bottles\nk,v,60\n", "lost: \"bottles\"", "--ignore-extra", "k=v"),
         ("a.csv", "key,value,Value\nk,v,w\n", "would be lost: \"Value\"", "--ignore-extra", "k=v"),
         ("a.csv", ",key,value\n0,k,v\n", "line 2: column 1 would be lost", "--ignore-extra", "k=v"),
         ("a.csv", "Prices, 2026\nkey,value\nk,v\n", "above the header", "--ignore-extra", "k=v"),
@@ -122,14 +130,21 @@ fn input_that_would_be_lost_or_misread_needs_the_flag_that_its_error_names() {
             "--ignore-extra",
             "k=v",
         ),
+        ("a.csv", "key,value,expires_at_ms\nk,v,0\n", "line 2: expires_at_ms", "--allow-early-expiry", ""),
         (
-            "a.csv",
-            "key,value,expires_at_ms\nk,v,4102444800\n",
-            "line 2: expires_at_ms",
+            "a.json",
+            r#"{"key":"k","values":["v","w"],"expires_at_ms":[60,60]}"#,
+            "1973",
             "--allow-early-expiry",
             "",
         ),
-        ("a.json", r#"{"key":"k","values":["v"],"expires_at_ms":[60]}"#, "1970s", "--allow-early-expiry", ""),
+        (
+            "a.csv",
+            "key,value,expires_at_ms\nk,v,9223372036854775807\n",
+            "9999",
+            "--allow-distant-expiry",
+            "k=v",
+        ),
         ("a.csv", "key, value\nk, v\n", "line 2: a space follows the delimiter", "--trim", "k=v"),
         ("a.csv", "name,price\nk,v\n", "no header", "--columns 1,2", "name=price|k=v"),
         ("a.csv", "country,2026\nk,v\n", "no header", "--columns 1,2", "country=2026|k=v"),
@@ -148,19 +163,86 @@ fn input_that_would_be_lost_or_misread_needs_the_flag_that_its_error_names() {
             "--verbatim",
             "Key=Value",
         ),
-        ("a.csv", "key,value\nk, \"v\"\n", "line 2, column 3: remove the space", "--verbatim", "k= \"v\""),
-        ("a.tsv", "k\t\\N\nl\ta\\nb\n", "means NULL", "--verbatim", r"k=\N|l=a\nb"),
-        ("a.csv", "key,value\nk,two\\\\nlines\n", "Cassandra", "--verbatim", r"k=two\\nlines"),
-        ("a.json", r#"{"key":"k","value":{"S":"v"}}"#, "DynamoDB", "--verbatim", r#"k={"S":"v"}"#),
-        ("a.json", consul, "Consul", "--verbatim --ignore-extra", "k=dg=="),
+        ("a.tsv", "k\ta\\nb\n", "line 1: a backslash", "--escapes decode", "k=a\nb"),
+        ("a.csv", "key\tvalue\nk\ta\\\\b\n", "line 2: a backslash", "--escapes decode", r"k=a\b"),
+        ("a.tsv", "C:\\new\t\\N\n", "line 1: a backslash", "--escapes keep", r"C:\new=\N"),
+        ("a.tsv", "k\ta\\\nb\tc\n", "line 1: a cell ends with a backslash", "--escapes keep", r"k=a\|b=c"),
     ] {
         let refused = dry_run(name, content, "").failed(1, cause).failed(1, flag.split(' ').next().unwrap());
         assert_eq!(stored(&refused), "", "{content:?}");
         assert_eq!(stored(&dry_run(name, content, flag).ok()), expected, "{content:?}");
     }
-    dry_run("a.json", consul, "--ignore-extra").failed(1, "Consul");
-    dry_run("a.json", consul, "--base64").failed(2, "apply only to tables");
+    dry_run("a.json", "{}", "--base64").failed(2, "apply only to tables");
+    dry_run("a.json", "{}", "--escapes decode").failed(2, "apply only to tables");
+    dry_run("a.csv", "key,value", "--format csv --escapes decode").failed(2, "not to CSV");
     dry_run("a.txt", utf16("\u{feff}k\t\"v, w\"\r\n", u16::to_le_bytes), "").failed(1, "is in quotes");
+}
+
+#[test]
+fn error_does_not_offer_a_flag_that_would_store_the_data_wrongly() {
+    let consul = r#"[{"key":"k","flags":0,"value":"dg=="}]"#;
+    let expiring = |time: &str| format!("key,value,expires_at_ms\nk,v,{time}\n");
+    let field = r#"{"key":"k","fields":[{"name":"n","value":"v","expires_at_ms":1600000000000000}]}"#;
+    for (name, content, cause, flag) in [
+        ("a.csv", "key,value,ttl\nk,v,60\n", "\"ttl\"; only expires_at_ms", "--ignore-extra"),
+        ("a.json", r#"{"key":"k","value":"v","n":1,"expires":60}"#, "only expires_at_ms", "--ignore-extra"),
+        ("a.csv", &expiring("4102444800"), "in seconds", "--allow-early-expiry"),
+        ("a.csv", &expiring("1600000000000000"), "in microseconds", "--allow-distant-expiry"),
+        ("a.csv", &expiring("1600000000000000000"), "in nanoseconds", "--allow-distant-expiry"),
+        ("a.json", field, "in microseconds", "--allow-distant-expiry"),
+        ("a.csv", "key,value\nk, \"v\"\n", "line 2, column 3: remove the space", "--verbatim"),
+        ("a.csv", "key,value\nk,\\N\n", "means NULL", "--verbatim"),
+        ("a.csv", "key,value\nk,say \\\"hi\\\"\n", "column 8: a quote is escaped", "--verbatim"),
+        ("a.json", r#"{"key":"k","value":{"S":"v"}}"#, "DynamoDB", "--verbatim"),
+        ("a.json", consul, "Consul", "--verbatim --ignore-extra"),
+    ] {
+        let refused = dry_run(name, content, "").failed(1, cause);
+        assert!(!refused.err.contains("--") && stored(&refused).is_empty(), "{refused:#?}");
+        dry_run(name, content, flag).ok();
+    }
+    dry_run("a.json", consul, "--ignore-extra").failed(1, "Consul");
+}
+
+#[test]
+fn only_a_list_that_an_export_could_have_written_becomes_siblings() {
+    for fields in [
+        r#""values":[3,3,5]"#,
+        r#""values":["a",{"b":1}]"#,
+        r#""values":["a",["Yg=="]]"#,
+        r#""values":["a",null]"#,
+        r#""values":["a","b","a"]"#,
+        r#""values":["a"]"#,
+        r#""values":["a"],"context":"production""#,
+        r#""values":[]"#,
+        r#""values":"a""#,
+        r#""Values":["a","b"]"#,
+    ] {
+        let refused = dry_run("a.json", format!(r#"{{"key":"k",{fields}}}"#), "--ignore-extra --verbatim");
+        assert_eq!(refused.failed(1, "name its field `value`").json()["records"], 0, "{fields}");
+    }
+    let exported = r#"{"key":"a","values":["1",{"base64":"/w=="}]}
+        {"key":"b","values":["1","2"],"expires_at_ms":[1000000000000,null]}
+        {"key":"c","fields":[{"name":"x","value":"1"},{"name":"y","value":"2"}]}"#;
+    let place = Place::new();
+    let ran = place.run(&["import", &place.write("a.json", exported.as_bytes()), "--dry-run"]).ok();
+    assert!(
+        ran.out.ends_with("3 records would be imported; 1 key with concurrent values (siblings)\n"),
+        "{ran:#?}"
+    );
+}
+
+#[test]
+fn tar_archives_are_refused() {
+    let place = Place::new();
+    place.write("p", b"apple\t1\npear\t2\n");
+    for (name, options) in [("a.tar", "-cf"), ("a.tar.gz", "-czf")] {
+        let mut tar = std::process::Command::new("tar");
+        assert!(tar.current_dir(place.path("")).args([options, name, "p"]).status().unwrap().success());
+        for flags in ["", "--encoding binary --verbatim"] {
+            let archive = std::fs::read(place.path(name)).unwrap();
+            assert_eq!(dry_run(name, archive, flags).failed(1, "it is a tar archive").out, "");
+        }
+    }
 }
 
 #[test]
@@ -202,8 +284,21 @@ fn malformed_input_is_refused_with_its_cause() {
             "",
             "column 40: `expires_at_ms` must",
         ),
-        ("a.json", br#"{"key":"k","values":[]}"#, "", "must have 1 to"),
-        ("a.json", br#"{"key":"k","values":[1,2],"expires_at_ms":4102444800000}"#, "", "one entry for each"),
+        ("a.json", br#"{"key":["aw=="],"value":"v"}"#, "", "column 8: the key must be a string"),
+        ("a.json", br#"{"key":"k","fields":[]}"#, "", "must have 1 to"),
+        ("a.json", br#"{"key":"k","fields":[["n","v",null]]}"#, "", "column 22: expected an object"),
+        ("a.csv", b"key,value\nk,\"say \\\"hi\\\"\"\nl,v\n", "--verbatim", "escaped with a backslash"),
+        ("a.tsv", b"name\0\0k\tv\nl\tv\n", "", "line 1, column 5: a NUL byte"),
+        ("a.tsv", b"k\t\\N\n", "--escapes decode", "is NULL"),
+        ("a.tsv", b"k\tC:\\data\n", "--escapes decode", "unknown escape"),
+        ("a.tsv", b"k\ta\\\nb\tc\n", "--escapes decode", "ends with a backslash"),
+        ("a.tsv", b"k\ta\tb\n", "--escapes decode", "more than two columns"),
+        (
+            "a.json",
+            br#"{"key":"k","values":["1","2"],"expires_at_ms":4102444800000}"#,
+            "",
+            "one entry for each",
+        ),
         ("a.json", b"7", "", "expected an object"),
     ] {
         assert_eq!(stored(&dry_run(name, content, options).failed(1, cause)), "", "{cause}");
