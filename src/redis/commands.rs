@@ -10,6 +10,7 @@ mod hashes;
 mod info;
 mod keys;
 mod lists;
+mod long_double;
 mod random;
 mod server;
 mod set;

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use indexmap::IndexMap;
 use starling_client::AtomicEntry;
 
-use super::arguments::{float, groups, integer, scan_collection};
+use super::arguments::{groups, integer, scan_collection};
+use super::long_double::LongDouble;
 use super::random::random_members;
-use super::strings::decimal_sum;
 use crate::collection::{Collection, Splice};
 use crate::error::{Error, Result};
-use crate::resp::{Reply, parse_float, parse_integer};
+use crate::resp::{Reply, parse_integer};
 use crate::value::Type;
 
 fn read_hash(entry: &AtomicEntry) -> Result<Collection> {
@@ -75,12 +75,12 @@ pub(super) fn hincrby(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Re
 }
 
 pub(super) fn hincrbyfloat(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let amount = float(&arguments[1])?;
+    let amount = LongDouble::parse(&arguments[1]).ok_or(Error::NOT_A_FLOAT)?;
     if amount.is_infinite() {
         return Err(Error::generic("value is NaN or Infinity"));
     }
     let add = |value: &[u8]| {
-        decimal_sum(parse_float(value).ok_or(Error::fixed("ERR hash value is not a float"))?, amount)
+        LongDouble::parse(value).ok_or(Error::fixed("ERR hash value is not a float"))?.sum_as_text(amount)
     };
     update_number(entry, &arguments[0], add).map(Reply::text)
 }

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
-use super::arguments::{float, integer, keyword};
+use super::arguments::{integer, keyword};
 use super::expiry::{self, ExpiryOption};
+use super::long_double::LongDouble;
 use crate::error::{Error, Result};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::resp::Reply;
@@ -110,19 +111,11 @@ pub(super) fn decrby(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Rep
 }
 
 pub(super) fn incrbyfloat(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let old = read_string(entry)?.map_or(Ok(0.0), |string| float(&string))?;
-    let new = decimal_sum(old, float(&arguments[0])?)?;
-    write_string(entry, new.to_string())?;
-    Ok(Reply::text(new))
-}
-
-/// Rounds the sum to as many decimal places as the operands have, so that 0.1 + 0.2 is 0.3. Redis gets that
-/// result from C's `long double`, which Rust does not have.
-pub(super) fn decimal_sum(a: f64, b: f64) -> Result<f64> {
-    let places = |number: f64| number.to_string().split_once('.').map_or(0, |(_, fraction)| fraction.len());
-    let sum =
-        format!("{:.*}", places(a).max(places(b)), a + b).parse().ok().filter(|sum: &f64| sum.is_finite());
-    sum.ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))
+    let float = |text: &[u8]| LongDouble::parse(text).ok_or(Error::NOT_A_FLOAT);
+    let old = read_string(entry)?.map_or(Ok(LongDouble::default()), |string| float(&string))?;
+    let new = Bytes::from(old.sum_as_text(float(&arguments[0])?)?);
+    write_string(entry, new.clone())?;
+    Ok(new.into())
 }
 
 #[cfg(test)]
@@ -130,14 +123,6 @@ mod tests {
     use starling_client::WallTime;
 
     use super::*;
-
-    #[test]
-    fn float_increments_do_not_accumulate_binary_rounding_errors() {
-        let mut entry = AtomicEntry::new(None, None, WallTime(1));
-        for (amount, sum) in [("0.1", "0.1"), ("0.2", "0.3"), ("5e3", "5000.3"), ("-5000.3", "0")] {
-            assert_eq!(incrbyfloat(&mut entry, &[amount.into()]), Ok(Reply::text(sum)));
-        }
-    }
 
     #[test]
     fn string_cannot_grow_beyond_the_value_limit() {

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use starling::protocol::rng::Rng;
+
 use super::connection::{Connection, Reply, encode};
 use super::generator::{Generator, Words};
 use super::{Gateway, Valkey};
@@ -46,6 +48,11 @@ struct Pair {
 }
 
 impl Pair {
+    fn new(gateway: &Gateway, valkey: &Valkey) -> Pair {
+        let connections = [gateway.connect(), valkey.connect()];
+        Pair { connections, used_commands: BTreeSet::new(), differences: Vec::new() }
+    }
+
     fn both<T>(&mut self, call: impl FnMut(&mut Connection) -> T) -> [T; 2] {
         self.connections.each_mut().map(call)
     }
@@ -116,16 +123,47 @@ fn replies_in_concurrent_pipelines_match_those_of_valkey() {
     compare_with_valkey("concurrent", environment_number("STARLING_SEED", 2));
 }
 
+#[test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "Valkey's `long double` depends on the CPU")]
+fn float_increments_match_those_of_valkey() {
+    let Some(valkey) = Valkey::start() else { return };
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let mut pair = Pair::new(&gateway, &valkey);
+    let mut rng = Rng::from_number(environment_number("STARLING_SEED", 1));
+    let words = |line: String| Words::from_iter(line.split(' ').map(Vec::from));
+    for _ in 0..environment_number("STARLING_PIPELINES", 100) {
+        let mut pipeline = vec![words(format!("SET k {}", random_float(&mut rng)))];
+        pipeline.extend((0..10).map(|_| words(format!("INCRBYFLOAT k {}", random_float(&mut rng)))));
+        pipeline.push(words("DEL k".to_owned()));
+        pipeline.extend((0..10).map(|_| words(format!("HINCRBYFLOAT k f {}", random_float(&mut rng)))));
+        pair.compare(&pipeline);
+    }
+    assert!(pair.differences.is_empty(), "{}", pair.differences.join("\n"));
+}
+
+/// Some have no digits, or are out of range.
+fn random_float(rng: &mut Rng) -> String {
+    let mut digits = || {
+        let count = [0, 1, 1, 2, 3, 5, 17, 22][rng.index(8)];
+        String::from_iter((0..count).map(|_| char::from(b'0' + rng.below(10) as u8)))
+    };
+    let (whole, fraction) = (digits(), digits());
+    let (sign, point) = (["", "", "-", "+"][rng.index(4)], [".", ".", ""][rng.index(3)]);
+    let exponent = match rng.below(100) {
+        0 => format!("e{}", rng.below(10_000) as i64 - 5_000),
+        1..20 => format!("E{}", rng.below(40) as i64 - 25),
+        _ => String::new(),
+    };
+    format!("{sign}{whole}{point}{fraction}{exponent}")
+}
+
 fn compare_with_valkey(pipelines: &str, seed: u64) {
     let Some(valkey) = Valkey::start() else { return };
     let lab = TestLab::start(1);
     let gateway =
         Gateway::start(&lab, &["--pipelines", pipelines, "--allow-non-atomic", "--allow-full-flush"]);
-    let mut pair = Pair {
-        connections: [gateway.connect(), valkey.connect()],
-        used_commands: BTreeSet::new(),
-        differences: Vec::new(),
-    };
+    let mut pair = Pair::new(&gateway, &valkey);
 
     let supported = Vec::from_iter(gateway.connect().run("COMMAND LIST").items().iter().map(Reply::text));
     for name in &supported {

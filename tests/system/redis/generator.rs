@@ -107,7 +107,7 @@ const UNORDERED: &[&str] = &[
 const QUEUEABLE: &[&str] = &[
     "MGET|EXISTS|DEL|UNLINK $other $other $other?",
     "MSET $other $value $other $value?",
-    // A key of its own keeps the sums within the precision of a double.
+    // On a key of their own these sums are exact, so they do not depend on Valkey's CPU.
     "INCRBYFLOAT float 0.5|-1.25|3|2e2|inf|nan|x",
     "HINCRBYFLOAT floats f 0.5|-1.25|3|2e2|inf|nan|x",
     "READONLY|READWRITE",
