@@ -199,7 +199,7 @@ impl WriteError {
     #[must_use]
     pub fn concurrent_values() -> WriteError {
         let message = "the key has concurrent values, and this update would drop all but the newest; overwrite the key \
-                       with SET, or delete it with DEL (`set` and `delete` outside Redis)";
+                       with a plain SET, or delete it with DEL (`set` and `delete` outside Redis)";
         WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) }
     }
 

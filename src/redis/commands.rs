@@ -72,6 +72,8 @@ pub(crate) struct ScriptForm {
 pub(crate) enum Action {
     Read(fn(&AtomicEntry, &[Bytes]) -> Result<Reply>),
     Write(fn(&mut AtomicEntry, &[Bytes]) -> Result<Reply>),
+    /// A write that deletes the key whatever it holds.
+    Delete(fn(&mut AtomicEntry, &[Bytes]) -> Result<Reply>),
     /// A variant of `SET`. It is parsed separately, because most forms do not need to read the key.
     Set(fn(&[Bytes], WallTime) -> Result<Set>),
 }
@@ -172,10 +174,19 @@ impl Action {
         !matches!(self, Action::Read(_))
     }
 
+    /// Whether this is a blind write: it neither depends on the key's old value nor returns it.
+    pub(crate) fn is_blind(self, arguments: &[Bytes], now: WallTime) -> bool {
+        match self {
+            Action::Read(_) | Action::Write(_) => false,
+            Action::Delete(_) => true,
+            Action::Set(parse) => parse(arguments, now).is_ok_and(|set| set.is_blind()),
+        }
+    }
+
     pub(crate) fn apply(self, entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
         match self {
             Action::Read(read) => read(entry, arguments),
-            Action::Write(write) => write(entry, arguments),
+            Action::Write(write) | Action::Delete(write) => write(entry, arguments),
             Action::Set(parse) => parse(arguments, entry.now())?.apply(entry),
         }
     }

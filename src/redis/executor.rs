@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_client::{AtomicEntry, AtomicKey, Client, Revision};
+use starling_client::{AtomicEntry, AtomicKey, Client, Revision, WriteError};
 
 use crate::Gateway;
 use crate::commands::Action;
@@ -23,19 +23,28 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    fn apply(&self, entry: &mut AtomicEntry, value_bytes_max: usize) -> Result<Reply> {
+    /// Commands see only the newest of a key's siblings. So only a blind write may replace them, and not if it
+    /// `follows_read` of the key in the same transaction.
+    fn apply(&self, entry: &mut AtomicEntry, value_bytes_max: usize, follows_read: bool) -> Result<Reply> {
         let mut draft = entry.clone();
         let reply = match self {
             Step::Command(action, arguments) => action.apply(&mut draft, arguments)?,
             Step::Script(invocation) => invocation.run(&mut draft)?,
         };
         draft.check_siblings()?;
+        if entry.has_siblings() && !draft.has_siblings() && (follows_read || !self.is_blind(entry)) {
+            return Err(WriteError::concurrent_values().into());
+        }
         if draft.value().is_some_and(|value| value.len() > value_bytes_max) && draft.value() != entry.value()
         {
             return Err(Error::VALUE_TOO_LARGE);
         }
         *entry = draft;
         Ok(reply)
+    }
+
+    fn is_blind(&self, entry: &AtomicEntry) -> bool {
+        matches!(self, Step::Command(action, arguments) if action.is_blind(arguments, entry.now()))
     }
 
     pub(crate) fn may_write(&self) -> bool {
@@ -79,7 +88,7 @@ fn apply_leading(
     let (mut results, mut bytes, started) = (Vec::new(), 0, Instant::now());
     for step in steps {
         let mut draft = entry.clone();
-        let result = ReplyBudget::default().admit(step.apply(&mut draft, value_bytes_max));
+        let result = ReplyBudget::default().admit(step.apply(&mut draft, value_bytes_max, false));
         bytes += result.as_ref().map_or(0, Reply::size);
         if bytes > BATCH_REPLY_BYTES_MAX && !(must_progress && results.is_empty()) {
             break;
@@ -94,7 +103,7 @@ fn apply_leading(
 }
 
 /// Applies all steps, or none if they would keep the gateway's other clients waiting for too long.
-fn apply_all(steps: &[Step], entry: &mut AtomicEntry, value_bytes_max: usize) -> Results {
+fn apply_all(steps: &[Step], entry: &mut AtomicEntry, value_bytes_max: usize, is_watched: bool) -> Results {
     const TOO_SLOW: Error =
         Error::fixed("ERR the commands on this key exceeded the time limit and changed nothing");
     let budget = ReplyBudget::default();
@@ -104,7 +113,9 @@ fn apply_all(steps: &[Step], entry: &mut AtomicEntry, value_bytes_max: usize) ->
         if started.elapsed() > UPDATE_TIME_MAX {
             return vec![Err(TOO_SLOW); steps.len()];
         }
-        results.push(budget.admit(step.apply(&mut draft, value_bytes_max)));
+        // If the key still has siblings, no earlier step was a successful blind write.
+        let follows_read = is_watched || !results.is_empty();
+        results.push(budget.admit(step.apply(&mut draft, value_bytes_max, follows_read)));
     }
     *entry = draft;
     results
@@ -130,7 +141,7 @@ pub(crate) async fn run_leading(
 /// Returns the result of each step, or an error if the request to the cluster failed.
 pub(crate) async fn run(gateway: &Gateway, key: &[u8], steps: Vec<Step>) -> Result<Results> {
     let limit = gateway.value_limit.bytes();
-    request(gateway, key, steps, move |steps, entry| apply_all(steps, entry, limit)).await
+    request(gateway, key, steps, move |steps, entry| apply_all(steps, entry, limit, false)).await
 }
 
 async fn request(
@@ -164,7 +175,9 @@ pub(crate) async fn run_if_unchanged(
 ) -> Result<Option<Results>> {
     let (key, limit) = (atomic(&gateway.client, key), gateway.value_limit.bytes());
     Ok(key
-        .update(move |entry| entry.is_unchanged_since(revision).then(|| apply_all(&steps, entry, limit)))
+        .update(move |entry| {
+            entry.is_unchanged_since(revision).then(|| apply_all(&steps, entry, limit, true))
+        })
         .await?)
 }
 

@@ -152,7 +152,7 @@ async fn flush(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
     while keys.peek().is_some() {
         let page: io::Result<_> = keys.by_ref().take(PAGE_KEYS).collect();
         let page = page.map_err(|error| spool_error(error).partial())?;
-        apply(&listing.session.gateway, page, Action::Write(delete_unless_lease))
+        apply(&listing.session.gateway, page, Action::Delete(delete_unless_lease))
             .await
             .map_err(Error::partial)?;
     }

@@ -14,6 +14,7 @@ mod password;
 mod pipelines;
 mod resending_client;
 mod serving;
+mod siblings;
 mod storage;
 mod transactions;
 

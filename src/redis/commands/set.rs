@@ -29,9 +29,13 @@ impl Set {
         Ok(Set { stored: value::encode_string(string.clone())?, ..Set::default() })
     }
 
+    pub(super) fn is_blind(&self) -> bool {
+        !(self.if_absent || self.if_present || self.returns_old || self.keeps_expiry)
+    }
+
     /// The value and its TTL, if the command can overwrite the key without reading it.
     pub(crate) fn into_overwrite(self, now: WallTime) -> Option<(Bytes, Option<Duration>)> {
-        if self.if_absent || self.if_present || self.returns_old || self.keeps_expiry || self.is_absolute {
+        if !self.is_blind() || self.is_absolute {
             return None;
         }
         Some((self.stored, self.expires.map(|expires| Duration::from_millis(expires.0 - now.0))))

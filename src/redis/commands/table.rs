@@ -1,6 +1,6 @@
 //! The name, arity and implementation of every command.
 
-use super::Action::{Read, Set, Write};
+use super::Action::{Delete, Read, Set, Write};
 use super::Kind::{EachKey, Key, Keyspace, Local, Script, Stateless};
 use super::expiry::TimeFormat::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::lists::End::{Left, Right};
@@ -40,8 +40,8 @@ pub(super) static COMMANDS: &[Command] = &[
     command("mset", -3, EachKey { action: Set(set::set), stride: 2, combine: Combine::Last }),
     command("msetnx", -3, EachKey { action: Write(strings::setnx), stride: 2, combine: Combine::OnlyKey }),
     // Keys.
-    command("del", -2, EachKey { action: Write(keys::del), stride: 1, combine: Combine::Count }),
-    command("unlink", -2, EachKey { action: Write(keys::del), stride: 1, combine: Combine::Count }),
+    command("del", -2, EachKey { action: Delete(keys::del), stride: 1, combine: Combine::Count }),
+    command("unlink", -2, EachKey { action: Delete(keys::del), stride: 1, combine: Combine::Count }),
     command("exists", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Count }),
     command("touch", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Count }),
     command("type", 2, Key(Read(keys::type_of))),
