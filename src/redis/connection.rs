@@ -6,7 +6,9 @@
 //!                     └─ anything else ──────▶ waits for all, and runs alone ──────┘
 //! ```
 
+mod backlog;
 mod buffered;
+mod inbox;
 mod key_order;
 mod pipeline;
 mod socket;
@@ -24,21 +26,20 @@ use starling_transport::admission::Slot;
 use starling_transport::latch::Latch;
 
 use self::buffered::Buffered;
+use self::inbox::{Inbox, Refusal, Started};
 use self::pipeline::Pipeline;
 pub use self::pipeline::Pipelines;
-use self::socket::BufferedSocket;
+use self::socket::{BufferedSocket, READ_BYTES};
 use self::stream::Peer;
 pub(crate) use self::stream::Stream;
 use crate::Gateway;
 use crate::commands::Command;
 use crate::dispatch::Dispatcher;
 use crate::error::Error;
-use crate::limits::{
-    REQUEST_BYTES_MAX, TOTAL_INPUT_BYTES_MAX, UNAUTHENTICATED_REQUEST_BYTES_MAX, WRITE_TIMEOUT,
-};
+use crate::limits::{REQUEST_BYTES_MAX, WRITE_TIMEOUT};
 use crate::metrics::Timing;
 use crate::plan::Work;
-use crate::resp::{ProtocolError, Reply, Request};
+use crate::resp::{Reply, Request};
 use crate::session::Session;
 
 const BACKLOG_WARNING_AFTER: Duration = Duration::from_secs(1);
@@ -46,13 +47,9 @@ const BACKLOG_WARNING_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Connection {
     gateway: Arc<Gateway>,
     socket: BufferedSocket,
-    /// A request that cannot join the pipeline yet. Nothing more is read until it has.
-    next: Option<Request>,
+    inbox: Inbox,
     pipeline: Pipeline,
     dispatcher: Dispatcher,
-    input: Buffered,
-    /// The requests behind the oldest one. Their total only pauses reading, and closes no connection.
-    read_ahead: Buffered,
     unsent: Buffered,
     /// Since when requests have been waiting without a break.
     backlog_since: Option<Instant>,
@@ -67,11 +64,9 @@ impl Connection {
         let gateway = Arc::clone(&session.gateway);
         Connection {
             socket: BufferedSocket::new(stream),
-            next: None,
+            inbox: Inbox::new(&gateway),
             pipeline: Pipeline::default(),
             dispatcher: Dispatcher::new(session),
-            input: Buffered::new(&gateway.input_bytes),
-            read_ahead: Buffered::new(&gateway.read_ahead_bytes),
             unsent: Buffered::new(&gateway.unsent_bytes),
             backlog_since: None,
             stopping: stopping.clone(),
@@ -101,8 +96,9 @@ impl Connection {
         while condition(&self.dispatcher.session) {
             let has_replied = self.send_replies()?;
             self.receive_requests()?;
+            self.refuse_requests();
             self.start_commands(has_replied).await?;
-            if !self.socket.is_input_open() && self.next.is_none() && self.pipeline.is_empty() {
+            if !self.socket.is_input_open() && self.inbox.is_empty() && self.pipeline.is_empty() {
                 return self.socket.close().await.map(|()| false);
             }
             self.wait(has_replied).await?;
@@ -118,7 +114,7 @@ impl Connection {
             // that have succeeded.
             if let Some(try_again) = reply.error().and_then(Error::as_try_again)
                 && self.pipeline.is_empty()
-                && self.next.is_none()
+                && self.inbox.is_empty()
                 && !self.socket.has_input()?
             {
                 reply = Reply::Error(try_again);
@@ -139,14 +135,12 @@ impl Connection {
 
     /// Reads at most once, so that a fast client cannot starve the others.
     fn receive_requests(&mut self) -> io::Result<()> {
+        self.fill_pipeline();
         if self.stopping.is_set() {
             self.read_remaining_input()?;
-        }
-        self.fill_pipeline();
-        if self.wants_input() && self.socket.try_read()? {
+        } else if self.wants_input() && self.socket.try_read()? {
             self.fill_pipeline();
         }
-        self.count_input();
         self.watch_backlog();
         Ok(())
     }
@@ -155,18 +149,20 @@ impl Connection {
     /// of it again.
     fn read_remaining_input(&mut self) -> io::Result<()> {
         self.socket.expect_input();
-        while self.socket.input_bytes() < REQUEST_BYTES_MAX
-            && !self.input.is_over_input_limit()
-            && self.socket.try_read()?
-        {
-            self.count_input();
+        for _ in 0..REQUEST_BYTES_MAX / READ_BYTES {
+            if (self.dispatcher.session.is_anonymous() && self.inbox.is_full()) || !self.socket.try_read()? {
+                break;
+            }
+            self.fill_pipeline();
         }
         self.socket.stop_reading();
         Ok(())
     }
 
     fn fill_pipeline(&mut self) {
-        while let Some(request) = self.next.take().or_else(|| self.parse()) {
+        let is_anonymous = self.dispatcher.session.is_anonymous();
+        self.count_input();
+        while let Some(request) = self.inbox.take_request(&mut self.socket, is_anonymous) {
             let command = self.dispatcher.command_on_keys(&request);
             let names = |command: &Command| command.key_names(&request.arguments).cloned().collect();
             match command.map(|command| (command, names(command))) {
@@ -175,55 +171,45 @@ impl Connection {
                     let work = Work::of(&mut self.dispatcher.session, command, request.arguments);
                     self.pipeline.push(work, names, timing.request_bytes, timing);
                 }
-                _ => return self.next = Some(request),
+                _ => {
+                    self.inbox.put_back(request);
+                    break;
+                }
             }
+        }
+        self.count_input();
+        if !is_anonymous {
+            self.inbox.read_ahead(&mut self.socket);
         }
     }
 
-    fn parse(&mut self) -> Option<Request> {
-        let is_anonymous = self.dispatcher.session.is_anonymous();
-        let bytes_max = if is_anonymous { UNAUTHENTICATED_REQUEST_BYTES_MAX } else { REQUEST_BYTES_MAX };
-        match self.socket.next_request(bytes_max) {
-            Ok(request) => return request,
-            Err(ProtocolError::Malformed(reason)) => self.refuse_input(format!("Protocol error: {reason}")),
-            Err(ProtocolError::TooLarge) => {
-                self.refuse_input(format!("Protocol error: the request is larger than {bytes_max} bytes"));
-            }
-            Err(ProtocolError::Http) => {
-                tracing::warn!("closing a connection that sent HTTP to the Redis port");
-                self.socket.discard_input();
-            }
-        }
-        None
-    }
-
-    /// Counts the buffered input towards the gateway's total. Without room, the connection waits for its
-    /// running commands to free some, and is closed if there are none.
     fn count_input(&mut self) {
-        let (oldest, others) = self.pipeline.request_bytes();
-        let retained =
-            self.dispatcher.retained_bytes() + oldest + self.next.as_ref().map_or(0, Request::size);
-        self.read_ahead.set(others);
-        self.input.set(retained + self.socket.input_bytes());
-        if self.input.is_over_input_limit() && self.pipeline.is_empty() && self.wants_input() {
-            self.input.set(retained);
-            self.refuse_input(format!(
-                "the gateway has reached its limit of {} MiB of buffered requests; reconnect and try again",
-                TOTAL_INPUT_BYTES_MAX >> 20
-            ));
+        let (oldest, pipelined) = self.pipeline.request_bytes();
+        let current = self.dispatcher.retained_bytes() + oldest;
+        self.inbox.set_started(Started { current, pipelined }, &self.socket);
+    }
+
+    /// Answers dropped requests once their turn has come, and only as fast as the client reads.
+    fn refuse_requests(&mut self) {
+        if self.pipeline.is_empty()
+            && !self.socket.has_output()
+            && let Some(Refusal { error, count, dropped }) = self.inbox.take_refusal(&self.socket)
+        {
+            self.dispatcher.account_for(&dropped);
+            for _ in 0..count {
+                self.pipeline.push_reply(Reply::Error(error.clone()), Timing::start(None, 0));
+            }
         }
     }
 
-    /// Closes the connection with an error, once the earlier requests have their replies.
-    fn refuse_input(&mut self, message: String) {
-        self.socket.discard_input();
-        self.pipeline.push_reply(Reply::Error(Error::generic(message)), Timing::start(None, 0));
+    /// A client may use the memory for reading ahead only once it has authenticated.
+    fn wants_input(&self) -> bool {
+        self.socket.is_input_open() && (self.inbox.is_empty() || !self.dispatcher.session.is_anonymous())
     }
 
-    fn wants_input(&self) -> bool {
-        let is_full = self.input.is_over_input_limit() || self.read_ahead.is_over_input_limit();
-        let has_room = self.pipeline.is_empty() || !is_full;
-        self.socket.is_input_open() && self.next.is_none() && has_room
+    /// Whether the client has sent more than the command that is running.
+    fn is_pipelining(&self) -> bool {
+        self.pipeline.has_several() || !self.inbox.is_empty() || self.socket.has_partial_request()
     }
 
     fn watch_backlog(&mut self) {
@@ -235,7 +221,8 @@ impl Connection {
                 );
             });
         }
-        let is_waiting = self.next.is_some() && (self.backlog_since.is_some() || !self.pipeline.is_empty());
+        let is_waiting =
+            self.inbox.has_next_request() && (self.backlog_since.is_some() || !self.pipeline.is_empty());
         // A client that does not read its replies has caused its own backlog.
         let has_backlog =
             is_waiting && self.gateway.pipelines == Pipelines::Ordered && !self.socket.has_output();
@@ -243,7 +230,7 @@ impl Connection {
     }
 
     async fn start_commands(&mut self, has_replied: bool) -> io::Result<()> {
-        let runs_alone = self.next.is_some() && self.pipeline.is_empty();
+        let runs_alone = self.inbox.has_next_request() && self.pipeline.is_empty();
         // Replies that wait for an earlier command count as unsent, but must not keep it from starting.
         let has_room = !self.unsent.is_over_output_limit()
             || (self.socket.output_bytes() == 0 && !self.pipeline.is_running());
@@ -259,27 +246,46 @@ impl Connection {
             _ if self.unsent.is_over_output_limit() => 1,
             _ => self.gateway.client.concurrent_requests_max(),
         };
-        if let Some(request) = self.next.take_if(|_| runs_alone) {
+        if runs_alone && let Some(request) = self.inbox.start_next_request() {
             let timing = Timing::start(Command::named(&request.name), request.size());
             // Boxed, so that the state of these rarer commands does not enlarge every connection's task.
-            if let Some(reply) = Box::pin(self.dispatcher.run(request)).await {
+            if let Some(reply) = Box::pin(self.run_alone(request)).await {
                 self.pipeline.push_reply(reply, timing);
             }
             if self.dispatcher.has_quit {
                 self.socket.discard_input();
+                self.inbox = Inbox::new(&self.gateway);
             }
         }
         self.pipeline.start(&self.gateway, requests_max);
         Ok(())
     }
 
+    /// Keeps reading a pipeline meanwhile, because a command such as `FLUSHDB` can take long.
+    async fn run_alone(&mut self, request: Request) -> Option<Reply> {
+        let reads = self.is_pipelining() && !self.dispatcher.session.is_anonymous();
+        let Connection { socket, inbox, dispatcher, .. } = self;
+        let reading = async {
+            while reads && socket.is_input_open() {
+                // A broken connection must not cancel the command. Sending the reply reports the error.
+                match socket.readable().await.and_then(|()| socket.try_read()) {
+                    Ok(_) => inbox.read_ahead(socket),
+                    Err(_) => socket.stop_reading(),
+                }
+                future::yield_now().await;
+            }
+            future::pending().await
+        };
+        future::or(dispatcher.run(request), reading).await
+    }
+
     /// Waits until a command finishes, the socket is ready, or the gateway stops.
     async fn wait(&mut self, has_replied: bool) -> io::Result<()> {
         let (mut wants_input, has_output) = (self.wants_input(), self.socket.has_output());
-        // Watching a socket is expensive. An ordered pipeline has no use for input while it runs, and the next
-        // request has often arrived once the other connections have had their turn.
+        // Watching a socket is expensive. A client that has sent a single command is waiting for its reply, and
+        // its next request has often arrived once the other connections have had their turn.
         if self.gateway.pipelines == Pipelines::Ordered {
-            wants_input &= self.pipeline.is_empty();
+            wants_input &= self.pipeline.is_empty() || self.is_pipelining();
             if has_replied {
                 self.socket.expect_input();
             }

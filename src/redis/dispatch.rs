@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_client::ClientFault;
 
 use crate::commands::{Command, Control, Kind};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::plan::Work;
 use crate::resp::{Reply, Request};
 use crate::session::Session;
@@ -18,6 +18,28 @@ pub(crate) struct Dispatcher {
     pub(crate) session: Session,
     transaction: Transaction,
     pub(crate) has_quit: bool,
+}
+
+/// What any number of consecutive requests that were dropped would have done to the connection's state.
+#[derive(Default)]
+pub(crate) struct Dropped {
+    ends_transaction: bool,
+    /// This and `watches` count only the requests after the last `EXEC` or `DISCARD`.
+    begins_transaction: bool,
+    watches: bool,
+    selects: bool,
+}
+
+impl Dropped {
+    pub(crate) fn add(&mut self, name: &[u8]) {
+        let is = |command: &str| name.eq_ignore_ascii_case(command.as_bytes());
+        if is("exec") || is("discard") {
+            *self = Dropped { ends_transaction: true, selects: self.selects, ..Dropped::default() };
+        }
+        self.begins_transaction |= is("multi");
+        self.watches |= is("watch");
+        self.selects |= is("select");
+    }
 }
 
 impl Dispatcher {
@@ -58,6 +80,22 @@ impl Dispatcher {
         reply
     }
 
+    /// Keeps later commands from running outside their transaction, without their `WATCH`, or in the wrong database.
+    pub(crate) fn account_for(&mut self, dropped: &Dropped) {
+        if dropped.ends_transaction {
+            self.transaction = Transaction::default();
+        }
+        if dropped.begins_transaction {
+            // This fails only if a transaction is open already.
+            let _ = self.transaction.begin();
+        }
+        if dropped.watches {
+            self.transaction.refuse_watch();
+        }
+        self.transaction.fail();
+        self.session.needs_select |= dropped.selects;
+    }
+
     /// The size of the input that is kept from earlier requests.
     pub(crate) fn retained_bytes(&self) -> usize {
         self.transaction.queued_bytes() + self.session.name.as_ref().map_or(0, Bytes::len)
@@ -70,7 +108,19 @@ impl Dispatcher {
     /// The request's command, unless it will be refused.
     fn permitted(&self, Request { name, arguments }: &Request) -> Option<&'static Command> {
         let command = Command::named(name).filter(|command| command.accepts(arguments))?;
-        access::authorize(&self.session, command, arguments).is_ok().then_some(command)
+        self.check(command, arguments).is_ok().then_some(command)
+    }
+
+    fn check(&self, command: &Command, arguments: &[Bytes]) -> Result<()> {
+        access::authorize(&self.session, command, arguments)?;
+        if self.session.needs_select
+            && (matches!(command.kind, Kind::Keyspace(_)) || command.key_names(arguments).next().is_some())
+        {
+            return Err(Error::fixed(
+                "ERR an earlier SELECT was dropped, so this command did not run; send SELECT again, or reconnect",
+            ));
+        }
+        Ok(())
     }
 
     /// Every failure becomes an error reply. Closing the connection instead would make clients send the
@@ -81,7 +131,7 @@ impl Dispatcher {
 
     async fn dispatch(&mut self, request: Request) -> Result<Reply> {
         let command = Command::find(&request)?;
-        if let Err(error) = access::authorize(&self.session, command, &request.arguments) {
+        if let Err(error) = self.check(command, &request.arguments) {
             if let Kind::Control(Control::Watch) = command.kind {
                 self.transaction.refuse_watch();
             }

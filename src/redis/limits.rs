@@ -13,12 +13,15 @@ pub(crate) const UNAUTHENTICATED_REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The current requests, queued commands and client names of all connections. Requests that were read ahead have
 /// a separate total with the same limit.
 pub(crate) const TOTAL_INPUT_BYTES_MAX: usize = 256 << 20;
+/// The part of the total for reading ahead that is kept from connections with more than [`PIPELINE_BYTES_MAX`], so
+/// that one very long pipeline does not make the short ones fail.
+pub(crate) const SHORT_PIPELINES_RESERVE_BYTES: usize = 32 << 20;
 /// A connection may hold this much input even while the total is over its limit.
 pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 64 << 10;
 /// An inline command, or a length header.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const QUEUED_COMMANDS_MAX: usize = 10_000;
-/// A connection reads no further requests while this many are unanswered, or its unfinished ones have this size.
+/// A connection starts no further requests while this many are unanswered, or its unfinished ones have this size.
 pub(crate) const PIPELINE_COMMANDS_MAX: usize = 1_024;
 pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
 /// Pipelined commands on one key share a request until they reach one of these limits.

@@ -13,13 +13,14 @@ use crate::commands::{Command, Unsupported};
 use crate::resp::Reply;
 
 /// A script can reply with any code, and each would otherwise become a time series.
-const ERROR_CODES: [&str; 10] = [
+const ERROR_CODES: [&str; 11] = [
     "ERR",
     "EXECABORT",
     "NOAUTH",
     "NOPERM",
     "NOSCRIPT",
     "NOTAPPLIED",
+    "OOM",
     "TRYAGAIN",
     "UNKNOWN",
     "WRONGPASS",

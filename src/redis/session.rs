@@ -20,6 +20,8 @@ pub(crate) struct Session {
     pub(crate) name: Option<Bytes>,
     pub(crate) protocol: Protocol,
     pub(crate) database: u8,
+    /// Set when a `SELECT` is dropped, because the commands after it are meant for another database.
+    pub(crate) needs_select: bool,
     token: Option<Arc<str>>,
     /// Counts the token's commands.
     pub(crate) meter: Option<Arc<Meter>>,
@@ -35,6 +37,7 @@ impl Session {
             name: None,
             protocol: Protocol::Resp2,
             database: 0,
+            needs_select: false,
             token: None,
             meter: None,
         }

@@ -70,6 +70,9 @@ impl Transaction {
             return Err(Error::generic(format!("'{}' is not allowed in a transaction", command.name)));
         }
         let queue = self.queue.get_or_insert_default();
+        if queue.has_failed {
+            return Ok(Reply::status("QUEUED"));
+        }
         let bytes = queue.bytes + request.size();
         if queue.commands.len() == QUEUED_COMMANDS_MAX || bytes > REQUEST_BYTES_MAX {
             return Err(Error::generic(format!(
@@ -85,7 +88,7 @@ impl Transaction {
     /// Makes `EXEC` discard the open transaction, if there is one.
     pub(crate) fn fail(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.has_failed = true;
+            *queue = Queue { has_failed: true, ..Queue::default() };
         }
     }
 

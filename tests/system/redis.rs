@@ -8,6 +8,7 @@ mod generator;
 mod http;
 mod in_node;
 mod libraries;
+mod long_pipelines;
 mod migration;
 mod operating;
 mod password;

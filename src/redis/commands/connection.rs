@@ -69,6 +69,7 @@ pub(super) fn hello(session: &mut Session, arguments: &[Bytes]) -> Result<Reply>
 pub(super) fn select(session: &mut Session, arguments: &[Bytes]) -> Result<Reply> {
     let database = u8::try_from(integer(&arguments[0])?).ok().filter(|database| *database < DATABASES);
     session.database = database.ok_or(Error::fixed("ERR DB index is out of range"))?;
+    session.needs_select = false;
     Ok(Reply::OK)
 }
 

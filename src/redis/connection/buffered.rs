@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::limits::{OUTPUT_BYTES_MAX, SMALL_INPUT_BYTES_MAX, TOTAL_INPUT_BYTES_MAX, TOTAL_OUTPUT_BYTES_MAX};
+use crate::limits::{
+    OUTPUT_BYTES_MAX, PIPELINE_BYTES_MAX, SHORT_PIPELINES_RESERVE_BYTES, SMALL_INPUT_BYTES_MAX,
+    TOTAL_INPUT_BYTES_MAX, TOTAL_OUTPUT_BYTES_MAX,
+};
 
 /// One connection's part of the total. Released on drop.
 pub(super) struct Buffered {
@@ -23,10 +26,15 @@ impl Buffered {
         }
     }
 
-    /// Whether the connection must be closed. Waiting could deadlock, because incomplete requests release
-    /// their memory only after more input.
+    /// Whether the connection must drop further requests.
     pub(super) fn is_over_input_limit(&self) -> bool {
         self.bytes > SMALL_INPUT_BYTES_MAX && self.total.load(Ordering::Relaxed) > TOTAL_INPUT_BYTES_MAX
+    }
+
+    pub(super) fn is_over_read_ahead_limit(&self) -> bool {
+        let long_max = TOTAL_INPUT_BYTES_MAX - SHORT_PIPELINES_RESERVE_BYTES;
+        self.is_over_input_limit()
+            || (self.bytes > PIPELINE_BYTES_MAX && self.total.load(Ordering::Relaxed) > long_max)
     }
 
     /// Whether the connection must wait for its client before it runs another command. A client that has

@@ -95,6 +95,10 @@ impl Pipeline {
         self.slots.is_empty()
     }
 
+    pub(super) fn has_several(&self) -> bool {
+        self.slots.len() > 1
+    }
+
     pub(super) fn is_running(&self) -> bool {
         !self.running.is_empty()
     }

@@ -10,14 +10,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_std::io::timeout;
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_lite::future;
 
 use super::stream::{Peer, Stream};
 use crate::limits::WRITE_TIMEOUT;
 use crate::resp::{Parser, Protocol, ProtocolError, Reply, Request};
 
-const READ_BYTES: usize = 16 << 10;
+pub(super) const READ_BYTES: usize = 16 << 10;
 /// An output buffer that has grown beyond this is freed once it is empty.
 const IDLE_OUTPUT_BYTES_MAX: usize = 8 << 10;
 /// How long a closing connection waits for the client to close its side.
@@ -51,6 +51,18 @@ impl BufferedSocket {
         self.parser.next(bytes_max)
     }
 
+    pub(super) fn skip_request(&mut self) -> Bytes {
+        self.parser.skip()
+    }
+
+    pub(super) fn is_inside_array(&self) -> bool {
+        self.parser.is_inside_array()
+    }
+
+    pub(super) fn has_partial_request(&self) -> bool {
+        !self.parser.is_empty()
+    }
+
     pub(super) fn input_bytes(&self) -> usize {
         self.parser.buffered_bytes()
     }
@@ -77,7 +89,7 @@ impl BufferedSocket {
     /// Whether any part of another request has arrived.
     pub(super) fn has_input(&mut self) -> io::Result<bool> {
         self.expect_input();
-        Ok(!self.parser.is_empty() || self.try_read()?)
+        Ok(self.has_partial_request() || self.try_read()?)
     }
 
     /// Returns whether anything was read.
@@ -125,6 +137,15 @@ impl BufferedSocket {
             self.output = BytesMut::new();
         }
         self.stream.flush()
+    }
+
+    /// Waits until input can be read.
+    pub(super) async fn readable(&mut self) -> io::Result<()> {
+        if !self.may_be_readable {
+            self.stream.socket.readable().await?;
+            self.may_be_readable = true;
+        }
+        Ok(())
     }
 
     /// Ready if output can be sent, or if input is wanted and can be read.

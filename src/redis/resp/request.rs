@@ -25,7 +25,7 @@ impl Request {
     }
 }
 
-/// Input after which the connection must be closed.
+/// Input after which the connection must be closed, unless a request that is too large is [skipped](Parser::skip).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProtocolError {
     Malformed(&'static str),
@@ -43,6 +43,8 @@ pub(crate) struct Parser {
     words_missing: usize,
     /// The [size](Request::size) of the current request so far.
     size: usize,
+    /// Present while the current request is being discarded: the bytes that its current word still lacks.
+    skipping: Option<usize>,
 }
 
 impl Parser {
@@ -50,13 +52,26 @@ impl Parser {
         self.input.extend_from_slice(bytes);
     }
 
+    /// The rest of a skipped request does not count.
     pub(crate) fn is_empty(&self) -> bool {
-        self.input.is_empty() && self.words_missing == 0
+        self.skipping.is_some() || (self.input.is_empty() && self.words_missing == 0)
+    }
+
+    /// Whether a request has begun that can be [skipped](Parser::skip).
+    pub(crate) fn is_inside_array(&self) -> bool {
+        self.words_missing > 0 && self.skipping.is_none()
+    }
+
+    /// Discards the request that is incomplete or [too large](ProtocolError::TooLarge), and the rest of it as it
+    /// arrives. Returns the command's name, which is empty if it has not been parsed.
+    pub(crate) fn skip(&mut self) -> Bytes {
+        (self.skipping, self.size) = (Some(0), 0);
+        std::mem::take(&mut self.words).into_iter().next().unwrap_or_default()
     }
 
     /// Approximately how much memory the incomplete request occupies. Announced lengths do not count.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        self.input.len() + self.size - self.words_missing * ELEMENT_BYTES
+        self.input.len() + self.size.saturating_sub(self.words_missing.saturating_mul(ELEMENT_BYTES))
     }
 
     /// Returns the next request, or `None` if more input is needed. An error consumes no input, so the caller
@@ -80,6 +95,11 @@ impl Parser {
     fn next_element(&mut self, size_max: usize) -> Result<Option<usize>, ProtocolError> {
         use ProtocolError::{Http, Malformed, TooLarge};
 
+        if let Some(missing @ 1..) = self.skipping {
+            let count = missing.min(self.input.len());
+            self.skipping = Some(missing - count).filter(|missing| *missing > 0 || self.words_missing > 0);
+            return Ok((count > 0).then_some(count));
+        }
         let line = match memchr::memchr(b'\n', &self.input[..self.input.len().min(LINE_BYTES_MAX)]) {
             Some(end) => &self.input[..=end],
             None if self.input.len() < LINE_BYTES_MAX => return Ok(None),
@@ -90,10 +110,13 @@ impl Parser {
             (0, b'*') => {
                 let count = number().ok_or(Malformed("invalid multibulk length"))?;
                 let count = usize::try_from(count).unwrap_or(0);
-                if count > size_max / ELEMENT_BYTES {
-                    return Err(TooLarge);
+                if self.skipping.is_none() {
+                    if count > size_max / ELEMENT_BYTES {
+                        return Err(TooLarge);
+                    }
+                    self.size = count * ELEMENT_BYTES;
                 }
-                (self.words_missing, self.size) = (count, count * ELEMENT_BYTES);
+                self.words_missing = count;
                 Ok(Some(line.len()))
             }
             (0, _) if is_http(line) => Err(Http),
@@ -104,6 +127,11 @@ impl Parser {
             (_, b'$') => {
                 let length = number().and_then(|length| usize::try_from(length).ok());
                 let length = length.ok_or(Malformed("invalid bulk length"))?;
+                if self.skipping.is_some() {
+                    self.skipping = Some(length.saturating_add(2));
+                    self.words_missing -= 1;
+                    return Ok(Some(line.len()));
+                }
                 if length > size_max.saturating_sub(self.size) {
                     return Err(TooLarge);
                 }
@@ -203,6 +231,28 @@ mod tests {
             }
             let expected = sent.into_iter().filter_map(Request::from_words).collect();
             prop_assert_eq!(parse(&input, chunk_bytes), (expected, None));
+        }
+
+        #[test]
+        fn skipping_a_large_request_keeps_the_others_and_buffers_nothing(
+            sent in vec(vec(vec(any::<u8>(), 0..40).prop_map(Bytes::from), 1..6), 0..6),
+            chunk_bytes in 1..40_usize,
+        ) {
+            const SIZE_MAX: usize = 4 * ELEMENT_BYTES;
+            let (mut input, mut parser, mut parsed) = (BytesMut::new(), Parser::default(), Vec::new());
+            for words in &sent {
+                Reply::array(words.clone()).encode(Protocol::Resp2, &mut input);
+            }
+            for chunk in input.chunks(chunk_bytes) {
+                parser.feed(chunk);
+                while let Some(result) = parser.next(SIZE_MAX).transpose() {
+                    parsed.push(result.inspect_err(|_| drop(parser.skip())));
+                }
+                prop_assert!(parser.skipping.is_none() || parser.buffered_bytes() < "$40\r\n".len());
+            }
+            let check = |request: Request| if request.size() > SIZE_MAX { Err(ProtocolError::TooLarge) } else { Ok(request) };
+            prop_assert_eq!(parsed, Vec::from_iter(sent.into_iter().filter_map(Request::from_words).map(check)));
+            prop_assert!(parser.is_empty() && parser.skipping.is_none());
         }
 
         #[test]

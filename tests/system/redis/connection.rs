@@ -61,10 +61,12 @@ impl Connection {
         let stream: Box<dyn Stream> = if let Some(path) = url.strip_prefix("unix://") {
             let stream = UnixStream::connect(path)?;
             stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_write_timeout(Some(PATIENCE))?;
             Box::new(stream)
         } else {
             let stream = TcpStream::connect(url.rsplit(['/', '@']).next().unwrap())?;
             stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_write_timeout(Some(PATIENCE))?;
             Box::new(stream)
         };
         let mut connection = Connection(BufReader::new(stream));
@@ -87,6 +89,7 @@ impl Connection {
         let mut tls = ClientConnection::new(Arc::new(config), host.try_into().unwrap()).unwrap();
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(PATIENCE))?;
         tls.complete_io(&mut stream)?;
         Ok(Connection(BufReader::new(Box::new(StreamOwned::new(tls, stream)))))
     }

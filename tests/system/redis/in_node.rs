@@ -118,9 +118,10 @@ fn tls_carries_large_pipelines_and_follows_the_certificate() {
     redis.check("GET k", "-NOAUTH");
     redis.check(&node.auth, "+OK");
     let value = vec![b'x'; 1 << 20];
-    redis.send(encode(&[&b"ECHO"[..], &value]).repeat(20));
+    // The replies exceed the output limit, so the last requests must be read ahead.
+    redis.send(encode(&[&b"ECHO"[..], &value]).repeat(90));
     let expected = Reply::Bulk(value);
-    assert!((0..20).all(|_| redis.receive() == expected));
+    assert!((0..90).all(|_| redis.receive() == expected));
 
     assert!(open("new.test").is_err());
     install(&authority.issuing_for_hosts(vec!["new.test".to_owned()]));

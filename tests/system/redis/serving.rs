@@ -15,7 +15,6 @@ fn bad_input_closes_only_its_own_connection() {
     for (input, output) in [
         ("POST / HTTP/1.1\r\nHost: localhost\r\n\r\n", ""),
         ("PING\r\n*1\r\n:1\r\n", "+PONG\r\n-ERR Protocol error: expected '$'\r\n"),
-        ("*1\r\n$99999999\r\n", "-ERR Protocol error: the request is larger than 16777216 bytes\r\n"),
         ("QUIT\r\n", "+OK\r\n"),
     ] {
         let mut redis = gateway.connect();
@@ -87,9 +86,10 @@ fn buffered_input_is_bounded_over_all_connections() {
 
     // Less than 1 MiB is left.
     let mut refused = gateway.connect();
-    refused.send(&encode(&[&b"ECHO"[..], &message])[..1 << 20]);
-    assert!(refused.rest().starts_with("-ERR the gateway has reached its limit of 256 MiB"));
-    gateway.connect().check("SET k 1", "+OK");
+    refused.check("MULTI", "+OK");
+    assert!(refused.call(&[b"ECHO", &message]).to_string().starts_with("-OOM "));
+    refused.check("SET k 1; EXEC", "-EXECABORT");
+    refused.check("INCR k", ":1");
 
     holders[0].check("DISCARD", "+OK");
     holders[0].check("PING", "+PONG");
@@ -136,10 +136,10 @@ fn unix_socket_is_reclaimed_after_a_crash_and_sigterm_drains_it() {
     let (mut idle, mut busy) = (gateway.connect(), gateway.connect());
     let node = lab.pid_of("n1").unwrap();
     signal(node, "-STOP");
-    busy.send("PING\r\nINCR a\r\nINCR b\r\n");
+    busy.send("PING\r\nINCR a\r\n");
     assert_eq!(busy.receive().to_string(), "+PONG");
-    // The gateway reads no further while a command waits, so these stay in the socket.
-    busy.send("PING\r\n".repeat(10_000));
+    // The gateway reads no further while a single command waits, so these stay in the socket.
+    busy.send("INCR b\r\n".to_owned() + &"PING\r\n".repeat(10_000));
     signal(gateway.process.0.id().into(), "-TERM");
     assert_eq!(idle.rest(), "");
     signal(node, "-CONT");
