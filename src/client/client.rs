@@ -19,7 +19,7 @@ use crate::options::Settings;
 use crate::platform::Platform;
 use crate::watch_group::Groups;
 
-/// A client for one cluster.
+/// A client for one cluster. Once it has connected, it refuses the nodes of any other, also at the same addresses.
 ///
 /// Cloning is cheap: clones share their connections and their view of the cluster, and any number of requests
 /// can run concurrently. Dropping a write's future does not cancel the write, which may still take effect.
@@ -70,6 +70,9 @@ impl Client {
         rng: Rng,
     ) -> Result<Client, ConnectError> {
         let found = discovery::find(&*platform, &options.seeds, options.deadlines.connect).await?;
+        if let Some(cluster) = found.topology.cluster {
+            platform.set_cluster(cluster);
+        }
         // A client that is pinned to one node contacts no other.
         let time = match found.topology.knows_time {
             false if options.via.is_none() => {

@@ -197,6 +197,9 @@ impl Cluster {
             let text = format!("node {} belongs to another cluster", view.topology().node);
             return Err(Problem::new(Code::Connection, text));
         }
+        if let Some(cluster) = new {
+            self.platform.set_cluster(cluster);
+        }
         if view::has_ring(view.topology()) || !view::has_ring(state.view.topology()) {
             state.view = Arc::new(view);
         }

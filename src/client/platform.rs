@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::{self, Boxed};
-use starling_core::id::NodeId;
+use starling_core::id::{ClusterId, NodeId};
 use starling_core::ring::Ring;
 use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
@@ -43,6 +43,9 @@ pub trait Platform: Any + Send + Sync {
 
     /// Connects to a node, or fails with a message within the dial timeout.
     fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>>;
+
+    /// Makes [`dial`](Platform::dial) fail for the nodes of any other cluster, from now on.
+    fn set_cluster(&self, _cluster: ClusterId) {}
 
     /// Resolves names of the form `HOST:PORT`, skipping those that do not resolve.
     fn resolve(&self, _names: Vec<String>) -> Boxed<Vec<SocketAddr>> {

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_lite::future::{self, Boxed};
+use starling_core::id::ClusterId;
 use starling_core::ring::Ring;
 use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
@@ -83,6 +84,10 @@ impl Platform for System {
             let link = endpoint.connect(address, Protocol::Client).await;
             link.map(link::adapt).map_err(|error| error.to_string())
         })
+    }
+
+    fn set_cluster(&self, cluster: ClusterId) {
+        self.endpoint.set_cluster(cluster);
     }
 
     fn resolve(&self, names: Vec<String>) -> Boxed<Vec<SocketAddr>> {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use starling_core::ring::Zone;
 use starling_scenario::zones::Zones;
 use starling_transport::authority::{Authority, AuthorityError, CONFIG_DIR_VARIABLE, development_directory};
-use starling_transport::certificate::{Credentials, CredentialsError};
+use starling_transport::certificate::{Credentials, CredentialsError, KnownCluster};
 use starling_transport::identity::Role;
 use thiserror::Error;
 
@@ -219,14 +219,15 @@ impl LabRecord {
         Ok(())
     }
 
-    /// Issues admin credentials from the lab's CA.
+    /// Issues admin credentials from the lab's CA, with which a client reaches only this lab.
     pub fn client_credentials(&self) -> Result<Credentials, LabError> {
         self.credentials_named("lab")
     }
 
     pub(super) fn credentials_named(&self, name: &str) -> Result<Credentials, LabError> {
         let authority = Authority::load(&self.config_dir.join("authority"))?;
-        Ok(authority.issue_client(name, Role::Admin)?.credentials()?)
+        let cluster = KnownCluster { name: Some(self.cluster.clone()), id: None };
+        Ok(authority.issue_client(name, Role::Admin)?.credentials()?.only_for(cluster))
     }
 
     /// The environment variable, and its value, that points the nodes to the lab's CA.

@@ -444,6 +444,9 @@ impl Driver {
 
     /// Ends a batch: executes the remaining outputs, dispatches jobs to the disk threads, and sets the timer.
     fn process_outputs(&self, state: &mut DriverState, now: Now) {
+        if let Some(cluster) = state.node.cluster() {
+            self.peers.endpoint().set_cluster(cluster);
+        }
         self.execute_outputs(state, now);
         while let Some(input) = state.reply_budget.next(now.monotonic) {
             self.admit(state, input, true, now);

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 
 use prometheus::proto::MetricFamily;
+use starling_core::id::ClusterId;
 use starling_core::wire::client::{ClientFault, NodeSettings, Status};
 use starling_protocol::input::Input;
 use starling_transport::{BindError, CloseCode, Credentials};
@@ -62,6 +63,12 @@ impl NodeHandle {
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.driver.upgrade().is_some_and(|driver| driver.is_running())
+    }
+
+    /// `None` until the node has bootstrapped or joined a cluster.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.driver.upgrade()?.peers().endpoint().cluster()
     }
 
     /// The addresses of some other members, and the node's own. `None` while it has no cluster.

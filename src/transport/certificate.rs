@@ -16,6 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use starling_core::access::{AccessList, KeyId};
+use starling_core::id::ClusterId;
 use thiserror::Error;
 
 use super::access::{SharedAccess, Snapshot, key_id};
@@ -40,6 +41,15 @@ pub struct Credentials {
     identity: Identity,
     scope: Scope,
     lifetime: Lifetime,
+    pub(super) cluster: KnownCluster,
+}
+
+/// What a client knows about its cluster before it connects. It refuses a node that differs in either.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KnownCluster {
+    /// The name in the nodes' certificates.
+    pub name: Option<String>,
+    pub id: Option<ClusterId>,
 }
 
 /// The certificate chain with which the other side of a connection authenticated.
@@ -237,6 +247,20 @@ impl Credentials {
             .map_err(|error| key.unusable(error.to_string()))
     }
 
+    /// Limits a client that starts with these credentials to one cluster, among all that share the CA.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_for(self, cluster: KnownCluster) -> Credentials {
+        Credentials { cluster, ..self }
+    }
+
+    /// See [`only_for`](Credentials::only_for).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster(&self) -> &KnownCluster {
+        &self.cluster
+    }
+
     /// `None` unless these are the credentials [of a peer](Credentials::of_peer).
     #[doc(hidden)]
     #[must_use]
@@ -385,6 +409,7 @@ impl Credentials {
                 key: private_key,
                 identity,
                 lifetime,
+                cluster: KnownCluster::default(),
             });
         }
         let not_trusted = |problem| CredentialsError::NotTrusted {
@@ -403,7 +428,15 @@ impl Credentials {
         })?;
         let lifetime =
             authorities.lifetime(&certificates[0], &certificates[1..], now).map_err(not_trusted)?;
-        Ok(Credentials { scope, authorities, chain: certificates, key: private_key, identity, lifetime })
+        Ok(Credentials {
+            scope,
+            authorities,
+            chain: certificates,
+            key: private_key,
+            identity,
+            lifetime,
+            cluster: KnownCluster::default(),
+        })
     }
 }
 
@@ -416,6 +449,7 @@ impl Clone for Credentials {
             key: self.key.clone_key(),
             identity: self.identity.clone(),
             lifetime: self.lifetime,
+            cluster: self.cluster.clone(),
         }
     }
 }

@@ -5,8 +5,8 @@
 //!   │ ── TLS: certificate, protocol name ─────────────▶ │  TLS checks the CA and the validity period
 //!   │ ◀───────────────────── TLS: certificate ───────── │
 //!   │    is it a node?                                  │  right cluster, and may it use this protocol?
-//!   │ ── opens the stream: greeting, an empty frame ──▶ │
-//!   │ ◀──────────────────── greeting, an empty frame ── │  or closes the connection with a code and a reason
+//!   │ ── opens the stream: greeting ──────────────────▶ │  the cluster that a client expects?
+//!   │ ◀──────────────────────────────────── greeting ── │  or closes the connection with a code and a reason
 //! ```
 //!
 //! Each handshake runs in its own task with a deadline, and there are limits on the number of handshakes and
@@ -18,6 +18,7 @@ mod acceptor;
 mod acks;
 mod greeting;
 mod link_limit;
+mod own_cluster;
 mod quiet;
 
 use std::fmt;
@@ -29,10 +30,12 @@ use async_std::channel::{Receiver, Sender, bounded};
 use quinn::{
     ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
+use starling_core::id::ClusterId;
 
 use self::acceptor::Acceptor;
 use self::greeting::{GreetingError, close, dialler_greeting};
 use self::link_limit::LinkLimit;
+use self::own_cluster::OwnCluster;
 use super::address::explain_missing_route;
 use super::admission::Admission;
 use super::certificate::Credentials;
@@ -195,6 +198,9 @@ pub struct Endpoint {
 struct Inner {
     quinn: quinn::Endpoint,
     own: Identity,
+    cluster: Arc<OwnCluster>,
+    /// The name of the only cluster whose nodes may be dialled.
+    cluster_name: Option<String>,
     local_address: SocketAddr,
     options: EndpointOptions,
     dialling: Mutex<Dialling>,
@@ -283,9 +289,14 @@ impl Endpoint {
 
         let (backlog, accepted) = bounded(BACKLOG_LINKS_MAX);
         let (own, refusal) = (credentials.identity().clone(), Refusal::default());
+        let cluster = Arc::<OwnCluster>::default();
+        if let Some(id) = credentials.cluster.id {
+            cluster.set(id);
+        }
         if options.accepts {
             let acceptor = Acceptor {
                 own: own.clone(),
+                cluster: Arc::clone(&cluster),
                 access: credentials.access().cloned(),
                 refusal: Arc::clone(&refusal),
                 options: options.clone(),
@@ -302,6 +313,8 @@ impl Endpoint {
         let inner = Inner {
             quinn,
             own,
+            cluster,
+            cluster_name: credentials.cluster.name.clone(),
             local_address,
             dialling: Mutex::new(Dialling::new(credentials, &options, peer_keep_alive)?),
             peer_keep_alive,
@@ -323,6 +336,18 @@ impl Endpoint {
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.inner.own
+    }
+
+    /// The cluster of this node or client, once it is known.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.inner.cluster.id()
+    }
+
+    /// Sets the cluster of this node or client. From now on, a client's link works only if both sides have the same one.
+    /// Only the first call has an effect, and later calls are cheap.
+    pub fn set_cluster(&self, id: ClusterId) {
+        self.inner.cluster.set(id);
     }
 
     /// How long this endpoint's credentials are valid.
@@ -424,7 +449,19 @@ impl Endpoint {
                 });
             }
         };
-        let streams = match dialler_greeting(&connection).await {
+        if let (Identity::Node { cluster: found, .. }, Some(expected)) = (&identity, &self.inner.cluster_name)
+            && found != expected
+        {
+            close(&connection, CloseCode::WRONG_CLUSTER, "the client belongs to another cluster");
+            return Err(ConnectError::AnotherCluster {
+                address,
+                found: found.clone(),
+                expected: expected.clone(),
+            });
+        }
+        // Nodes compare their clusters in their first messages.
+        let cluster = self.inner.cluster.id().filter(|_| protocol == Protocol::Client);
+        let streams = match dialler_greeting(&connection, cluster).await {
             Ok(streams) => streams,
             Err(GreetingError::Lost(error)) => return Err(failed(error)),
             Err(GreetingError::Violation(reason)) => {

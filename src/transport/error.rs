@@ -144,6 +144,16 @@ pub enum ConnectError {
         /// The identity that was found instead.
         found: String,
     },
+    /// The node's certificate is trusted, but is not for the cluster that this client knows.
+    #[error("the node at {address} belongs to another cluster: {found}, not {expected}")]
+    AnotherCluster {
+        /// The dialled address.
+        address: SocketAddr,
+        /// The cluster name in the node's certificate.
+        found: String,
+        /// The name of the client's cluster.
+        expected: String,
+    },
     /// The address cannot be dialled from this endpoint.
     #[error("cannot connect to {address}: {problem}")]
     BadAddress {

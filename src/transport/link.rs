@@ -9,7 +9,7 @@
 //! Frames on a stream arrive in order, so a long frame or a lost packet delays everything after it
 //! (head-of-line blocking), but does not affect the other stream. The bulk stream is opened on first use.
 //!
-//! The dialler opens the main stream with a greeting, an empty frame, and the acceptor sends one back after
+//! The dialler opens the main stream with a greeting, and the acceptor sends one back after
 //! checking the dialler's certificate. With TLS 1.3 alone, a dialler could start sending before it knew
 //! whether it had been accepted. After the greetings, frames flow independently in both directions. Matching
 //! responses to requests is left to the layers above.

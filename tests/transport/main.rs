@@ -13,6 +13,7 @@ use std::time::Duration;
 use async_io::Timer;
 use bytes::Bytes;
 use futures_lite::future::or;
+use starling::client::ClusterId;
 use starling::protocol::rng::Rng;
 use starling::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 use starling::transport::faults::{Direction, Fault, Faults};
@@ -306,6 +307,26 @@ fn garbage_datagrams_do_not_affect_links() {
             }
         }
         assert_serves(&server).await;
+    });
+}
+
+#[test]
+fn client_keeps_its_link_to_a_new_node_only_if_that_joins_its_cluster() {
+    run(async {
+        let (server, own, foreign) = (node("n1"), client(), client());
+        own.set_cluster(ClusterId(1));
+        foreign.set_cluster(ClusterId(2));
+        let (kept, mut accepted) = connect_pair(&own, &server, Protocol::Client).await;
+        let (mut closed, _accepted) = connect_pair(&foreign, &server, Protocol::Client).await;
+
+        server.set_cluster(ClusterId(1));
+        let error = closed.receiver.next_batch(&mut Vec::new()).await.unwrap_err();
+        assert!(matches!(error, LinkError::ClosedThere { code: CloseCode::WRONG_CLUSTER, .. }), "{error}");
+        let error = foreign.connect(server.local_address(), Protocol::Client).await.unwrap_err();
+        assert!(matches!(error, ConnectError::Refused { code: CloseCode::WRONG_CLUSTER, .. }), "{error}");
+        push(&kept.sender, b"hello");
+        accepted.receiver.next_batch(&mut Vec::new()).await.unwrap();
+        connect_pair(&own, &server, Protocol::Client).await;
     });
 }
 

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use starling_core::id::ClusterId;
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
 use starling_transport::BindError;
@@ -92,6 +93,13 @@ impl Client {
         let lifetimes = lock(&self.system()?.lifetimes);
         let in_use = self.cluster.credentials_in_use().into_iter().map(|version| lifetimes[version]);
         in_use.min_by_key(Lifetime::time_left)
+    }
+
+    /// `None` until the client has reached a node that has a cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.cluster.view().topology().cluster
     }
 
     /// The local UDP port of the client's socket.

@@ -11,6 +11,7 @@ use quinn::Incoming;
 
 use super::greeting::{GreetingError, acceptor_greeting, close};
 use super::link_limit::LinkLimit;
+use super::own_cluster::OwnCluster;
 use super::{EndpointOptions, NO_PROTOCOL_REASON, QuietConfig, Refusal, quiet};
 use crate::access::SharedAccess;
 use crate::admission::Admission;
@@ -31,6 +32,7 @@ const INCOMPATIBLE_HOSTS_MAX: usize = 1_024;
 /// State shared by the accept loop and the handshakes.
 pub(super) struct Acceptor {
     pub(super) own: Identity,
+    pub(super) cluster: Arc<OwnCluster>,
     pub(super) access: Option<SharedAccess>,
     pub(super) refusal: Refusal,
     pub(super) options: EndpointOptions,
@@ -142,7 +144,7 @@ impl Acceptor {
         let Some(permit) = limit.admit(address) else {
             return close(&connection, CloseCode::BUSY, TOO_BUSY_REASON);
         };
-        let Some(greeted) = until(deadline, acceptor_greeting(&connection)).await else {
+        let Some(greeted) = until(deadline, acceptor_greeting(&connection, &self.cluster)).await else {
             return refuse(CloseCode::TOO_SLOW, "timed out waiting for the greeting");
         };
         let streams = match greeted {
