@@ -12,8 +12,7 @@ const WITHHELD: &str = "the error message is hidden because it contains a privat
                         command-line arguments are visible to every user of this machine";
 
 /// Printed instead of a message that contains an invitation's secret.
-const MISPLACED_INVITATION: &str =
-    "an invitation belongs after --invite or login: `starling node --invite TEXT`, or `starling login TEXT`";
+const MISPLACED_INVITATION: &str = "an invitation belongs in a variable: `STARLING_INVITE=TEXT starling node`, or `STARLING_INVITE=TEXT starling login`";
 
 /// Why a command failed.
 #[derive(Debug, PartialEq, Eq)]

@@ -216,7 +216,7 @@ fn check_not_bootstrapping_by_mistake(config: &ServerConfig, is_first: bool) -> 
         Err(crate::error::Error::new(ErrorKind::DataLost, message).into())
     } else if let Some(key) = join::pending_keys(data).next() {
         Err(format!(
-            "this node was interrupted while it accepted an invitation: add --invite again to resume, or delete {} to \
+            "this node was interrupted while it accepted an invitation: give it the invitation again to resume, or delete {} to \
              give up",
             key.display()
         )

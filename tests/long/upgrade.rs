@@ -214,8 +214,7 @@ fn invited_peers_start_from_their_files_and_are_converted() {
         let mut inviter = Process(command.stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(inviter.0.stdout.take().unwrap()).lines();
         let line = lines.next().unwrap().unwrap();
-        let peer =
-            start(binary, index, &["--listen", &machines[index].1, "--invite", words(&line).last().unwrap()]);
+        let peer = start(binary, index, &["--listen", &machines[index].1, "--invite", &line]);
         eventually("the peer joins", || inviter.0.try_wait().unwrap().is_some());
         assert!(inviter.0.wait().unwrap().success(), "{}", peer.log());
         peer

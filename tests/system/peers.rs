@@ -31,12 +31,12 @@ impl Invite {
         let out = BufReader::new(process.0.stdout.take().unwrap());
         let mut invite = Invite { process, out, line: String::new() };
         invite.out.read_line(&mut invite.line).unwrap();
-        assert!(invite.line.starts_with("starling "), "{:?}", invite.finish());
+        assert!(invite.line.starts_with("STARLING_INVITE="), "{:?}", invite.finish());
         invite
     }
 
     fn text(&self) -> String {
-        self.line.split_whitespace().last().unwrap().to_owned()
+        self.line.split(['=', ' ']).nth(1).unwrap().to_owned()
     }
 
     /// Waits for the command to exit.
@@ -47,6 +47,18 @@ impl Invite {
         self.process.0.stderr.take().unwrap().read_to_string(&mut err).unwrap();
         Ran { code: self.process.0.wait().unwrap().code(), out, err }
     }
+}
+
+/// Adds the arguments of a command line to a command that runs `starling`, and sets the variable that may precede them.
+fn with_line(mut command: Command, line: &str) -> Command {
+    let mut words = line.split_whitespace().peekable();
+    command.envs(words.next_if(|word| word.contains('=')).and_then(|word| word.split_once('=')));
+    assert_eq!(words.next(), Some("starling"), "{line}");
+    command.args(words);
+    assert!(
+        !line.contains('=') || command.get_args().all(|word| !word.to_string_lossy().contains("starling1-"))
+    );
+    command
 }
 
 #[track_caller]

@@ -46,6 +46,7 @@ fn text_is_short_and_survives_copying() {
         format!("\u{feff}“{text}”\r\n"),
         format!("{}\n  {}", &text[..40], &text[40..]),
         format!("starling node --data cluster --invite {text}\n\nEvery peer is an admin"),
+        format!("STARLING_INVITE={text} starling node\n"),
         String::from_iter(text.chars().flat_map(|c| [c, '\0'])),
     ] {
         assert_eq!(copied.parse(), Ok(invitation.clone()), "{copied:?}");

@@ -14,6 +14,7 @@ use starling_transport::access::to_rights;
 use starling_transport::invitation::{ADDRESSES_MAX, Inviter, PORT_DEFAULT};
 
 use self::cluster::{Cluster, Invitee};
+use super::node::invitation::VARIABLE;
 use crate::args::access::AccessArgs;
 use crate::args::connection::{ConnectionArgs, parse_name};
 use crate::cluster::admission::check_settled;
@@ -158,8 +159,8 @@ impl InviteArgs {
             }
             (None, None) => eprintln!("Run this on the new peer. {PRIVATELY}"),
         }
-        let command = if self.client.is_some() { "login" } else { "node --invite" };
-        output::line(&format!("starling {command} {}", invitation.text()));
+        let command = if self.client.is_some() { "login" } else { "node" };
+        output::line(&format!("{VARIABLE}={} starling {command}", invitation.text()));
         eprintln!(
             "\n{}Waiting for up to {} at {} (UDP). Ctrl-C cancels the invitation.",
             if self.client.is_some() {

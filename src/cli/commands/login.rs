@@ -11,7 +11,7 @@ use starling_transport::client_file::{ClientFile, FILE_NAME};
 use starling_transport::invitation::Application;
 use starling_transport::{Identity, small_file};
 
-use super::node::invitation::{parse, read_start};
+use super::node::invitation::{VARIABLE, parse, read_start};
 use crate::args::connector::LOGIN_KEY_FILE;
 use crate::failure::{CommandResult, Failure};
 use crate::{output, private};
@@ -26,13 +26,14 @@ client.toml into the configuration directory: ~/.config/starling, or STARLING_CO
 use them.
 
 Examples:
-  starling login TEXT
+  STARLING_INVITE=TEXT starling login
 
   # A second cluster
-  STARLING_CONFIG_DIR=~/shop starling login TEXT")]
+  STARLING_CONFIG_DIR=~/shop STARLING_INVITE=TEXT starling login")]
 pub(crate) struct LoginArgs {
-    /// The text that `starling invite --client` printed; - reads it from stdin
-    text: String,
+    /// The text that `starling invite --client` printed; - reads it from stdin. Other users can read a command line,
+    /// so prefer the variable [env: STARLING_INVITE]
+    text: Option<String>,
     /// Overwrite an earlier login, or any other client.toml
     #[arg(long)]
     replace: bool,
@@ -40,8 +41,18 @@ pub(crate) struct LoginArgs {
 
 impl LoginArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let text = if self.text == "-" { read_start(Path::new("/dev/stdin"))? } else { self.text };
-        let (invitation, folder) = (parse("login", &text)?, config_directory().map_err(Failure::failed)?);
+        let invitation = match (self.text.as_deref(), std::env::var(VARIABLE)) {
+            (Some("-"), _) => parse("login", &read_start(Path::new("/dev/stdin"))?)?,
+            (Some(text), _) => parse("login", text)?,
+            (None, Ok(text)) if !text.is_empty() => parse(VARIABLE, &text)?,
+            (None, _) => {
+                return Err(Failure::Usage(
+                    "no invitation: run `starling invite --client NAME` on a peer, and paste the line that it prints"
+                        .to_owned(),
+                ));
+            }
+        };
+        let folder = config_directory().map_err(Failure::failed)?;
         let file = folder.join(FILE_NAME);
         if file.exists() && !self.replace {
             return Err(Failure::Failed(format!(

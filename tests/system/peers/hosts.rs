@@ -108,11 +108,9 @@ impl Host {
         );
     }
 
-    /// A command line that begins with `starling`, as the host's user would run it.
+    /// A command line that runs `starling`, as the host's user would run it.
     pub(super) fn command(&self, line: &str) -> Command {
-        let mut command = self.program(env!("CARGO_BIN_EXE_starling"));
-        command.args(line.strip_prefix("starling").unwrap().split_whitespace());
-        command
+        super::with_line(self.program(env!("CARGO_BIN_EXE_starling")), line)
     }
 
     pub(super) fn program(&self, program: &str) -> Command {

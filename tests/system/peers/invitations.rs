@@ -26,10 +26,10 @@ fn bad_invitations_are_explained_and_write_nothing() {
         (&["--invite", &file], 2, "use --invite-file"),
         (&["--invite", &text, "--found", "3"], 1, "cannot be combined"),
         (&["--invite", &text, "--weight", "0"], 1, "weight"),
-        (&["--invite-file", &text], 1, "belongs after --invite"),
-        (&["--join", &text], 2, "belongs after --invite"),
-        (&["--seed", &text], 1, "belongs after --invite"),
-        (&[&text], 2, "belongs after --invite"),
+        (&["--invite-file", &text], 1, "belongs in a variable"),
+        (&["--join", &text], 2, "belongs in a variable"),
+        (&["--seed", &text], 1, "belongs in a variable"),
+        (&[&text], 2, "belongs in a variable"),
         (&["--join", "db1"], 2, "--seed HOST"),
     ] {
         let ran = newcomer.fail_to_start(flags).failed(code, reason);
@@ -94,7 +94,7 @@ fn newcomer_that_lost_the_reply_resumes_and_no_other_key_can_use_its_invitation(
 
     latecomer.fail_to_start(&["--invite", &text]).failed(1, "early has already used this invitation");
     assert_eq!(latecomer.files(), [""; 0]);
-    newcomer.fail_to_start(&[]).failed(1, "add --invite again to resume");
+    newcomer.fail_to_start(&[]).failed(1, "the invitation again to resume");
     let _node = newcomer.start(&["--invite", &text]);
     assert!(invite.finish().ok().out.starts_with("early has joined"));
     assert!(!newcomer.files().iter().any(|name| name.ends_with(".new")));

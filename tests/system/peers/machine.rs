@@ -38,6 +38,11 @@ impl Machine {
         self.place.run(&Vec::from_iter(line.split_whitespace()))
     }
 
+    /// The command for a line that `invite` printed.
+    pub(super) fn paste(&self, line: &str) -> Command {
+        super::with_line(self.place.command(&[]), line)
+    }
+
     pub(super) fn invite(&self, flags: &[&str]) -> Invite {
         Invite::start(self.place.command(&[&["invite", "--port", "0"], flags].concat()))
     }
@@ -72,10 +77,7 @@ impl Machine {
     /// A new machine that has logged in as this client.
     pub(super) fn invite_client(&self, flags: &[&str]) -> Machine {
         let (client, invite) = (Machine::new(), self.invite(&[&["--client"], flags].concat()));
-        assert_says(
-            &client.run(invite.line.strip_prefix("starling").unwrap()).ok().out,
-            "logged in as client",
-        );
+        assert_says(&Place::run_command(client.paste(&invite.line), "").ok().out, "logged in as client");
         assert_says(&invite.finish().ok().out, "has logged in");
         client
     }

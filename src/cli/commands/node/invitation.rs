@@ -8,16 +8,17 @@ use starling_transport::invitation::{BadInvitation, Invitation, TEXT_BYTES_MAX};
 
 use crate::failure::Failure;
 
-const VARIABLE: &str = "STARLING_INVITE";
+/// Unlike a command's arguments, its environment is hidden from the machine's other users.
+pub(crate) const VARIABLE: &str = "STARLING_INVITE";
 
 // The text is not parsed by clap, whose errors would quote it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct InvitationArgs {
     /// Join with the text that `starling invite` printed; the node then listens on all addresses. Ignored once
-    /// it has accepted the invitation [env: STARLING_INVITE]
+    /// it has accepted the invitation. Other users can read a command line, so prefer the variable [env: STARLING_INVITE]
     #[arg(long, value_name = "TEXT")]
     invite: Option<String>,
-    /// Read the invitation from a file, which other users cannot see as they can a command line
+    /// Read the invitation from a file
     #[arg(long, value_name = "FILE", conflicts_with = "invite")]
     invite_file: Option<PathBuf>,
 }
