@@ -44,9 +44,9 @@ use starling_transport::invitation::holds_invitation;
 use starling_transport::pem::holds_private_key;
 
 use self::commands::{
-    access, backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import,
-    increment, init, invite, lab, lease, list, login, man_pages, map, members, node, put, restore, ring,
-    service, set, shell, sim, soak, status, token, top, watch,
+    access, backup, bench, cert, clusters, completions, delete, expire, explain, export, gateway, get,
+    import, increment, init, invite, lab, lease, list, login, logout, man_pages, map, members, node, put,
+    restore, ring, service, set, shell, sim, soak, status, token, top, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -80,6 +80,8 @@ enum Command {
     Node(Box<node::NodeArgs>),
     Invite(invite::InviteArgs),
     Login(login::LoginArgs),
+    Logout(logout::LogoutArgs),
+    Cluster(clusters::ClusterArgs),
     Access(access::AccessCommand),
     Service(service::ServiceArgs),
     Gateway(gateway::GatewayArgs),
@@ -169,6 +171,8 @@ impl Command {
                 | Command::Init(_)
                 | Command::ManPages(_)
                 | Command::Cert(_)
+                | Command::Logout(_)
+                | Command::Cluster(_)
                 | Command::Service(_)
                 | Command::Completions(_)
                 | Command::LabSupervisor
@@ -184,6 +188,8 @@ impl Command {
             Command::Node(args) => args.run(),
             Command::Invite(args) => args.run(),
             Command::Login(args) => args.run(),
+            Command::Logout(args) => args.run(),
+            Command::Cluster(args) => args.run(),
             Command::Access(args) => args.run(),
             Command::Service(args) => args.run(),
             Command::Gateway(args) => args.run(),
@@ -284,6 +290,7 @@ mod tests {
         for line in [
             "starling get k --ca a",
             "starling get k --lab d --connect 127.0.0.1:1",
+            "starling get k --lab d --cluster c",
             "starling put k",
             "starling get k --r none",
             "starling get k --context x",

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Run a cluster", &["node", "invite", "service", "init", "members", "gateway"]),
     ("Inspect it", &["status", "top", "ring", "explain"]),
     ("Move data", &["import", "export", "backup", "restore"]),
-    ("Set up", &["login", "access", "token", "cert", "completions"]),
+    ("Set up", &["login", "logout", "cluster", "access", "token", "cert", "completions"]),
 ];
 
 /// clap has no headings for subcommands, so the template lists them.

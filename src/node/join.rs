@@ -62,7 +62,7 @@ pub(crate) fn accept(
         peers.merge(old);
     }
     (peer.settings.ca, peer.settings.cert, peer.settings.key) = (None, None, None);
-    peer.learned = Learned { has_access_list: true, members: seeds };
+    peer.learned = Learned { has_access_list: true, cluster_id: None, members: seeds };
     peer.remember(Settings { name: Some(name.clone()), cluster: Some(cluster.clone()), ..flags.clone() });
     // This lasts until the node has started, and has no effect if its data is intact.
     peer.settings.recover = is_member.then_some(true);

@@ -13,16 +13,18 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_server::access::files::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, save_credentials};
 use starling_server::config::{ConfigError, CredentialFiles, LogSettings, Settings, load_toml};
 use starling_server::{NodeHandle, addresses};
+use starling_transport::access::Snapshot;
 use starling_transport::client_file::ClientFile;
-use starling_transport::{Credentials, small_file};
+use starling_transport::{Credentials, saved_clusters, small_file};
 
-pub const SETTINGS_FILE: &str = "peer.toml";
+pub const SETTINGS_FILE: &str = saved_clusters::PEER_FILE;
 
 const INVITED_TABLE: &str = "invited";
 const LEARNED_TABLE: &str = "learned";
@@ -52,6 +54,8 @@ pub(crate) struct Invited {
 pub(crate) struct Learned {
     /// Whether the cluster has an access list. The peer must then never start without it.
     pub(crate) has_access_list: bool,
+    /// The cluster's id in hexadecimal, so that commands on this machine refuse any other cluster.
+    pub(crate) cluster_id: Option<String>,
     /// The members' last known addresses, which it uses as seeds.
     pub(crate) members: Vec<SocketAddr>,
 }
@@ -137,6 +141,11 @@ pub struct PeerStart {
 }
 
 impl PeerStart {
+    #[must_use]
+    pub fn access_list(&self) -> Option<Arc<Snapshot>> {
+        self.credentials.list()
+    }
+
     /// Writes the peer's files, and keeps them current until the node stops. Call this once the node is listening, so
     /// that settings with which it cannot start are not remembered.
     pub fn follow(&self, node: &NodeHandle) {
@@ -179,7 +188,8 @@ impl PeerStart {
         // With the members, commands also work while this peer is down.
         let own = Vec::from_iter(own.into_iter().filter(|address| *address != node.local_address()));
         let client = ClientFile::new(&[&[node.local_address()], &members[..], &own].concat(), files);
-        peer.learned = Learned { has_access_list, members };
+        let cluster_id = node.cluster().map(|id| id.to_string()).or(peer.learned.cluster_id);
+        peer.learned = Learned { has_access_list, cluster_id, members };
         Some((peer, client))
     }
 }

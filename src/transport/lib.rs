@@ -42,6 +42,7 @@ mod outbox;
 pub mod pem;
 pub mod reservation;
 pub mod runtime;
+pub mod saved_clusters;
 pub mod scope;
 pub mod small_file;
 mod socket;

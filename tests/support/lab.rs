@@ -60,7 +60,7 @@ pub(crate) fn unequal(client: &Client, keys: impl IntoIterator<Item = String>) -
 /// A lab in a temporary directory. It reads commands from a pipe held by this process, so it exits however
 /// the test ends.
 pub(crate) struct TestLab {
-    place: Place,
+    pub(crate) place: Place,
     child: Child,
 }
 

@@ -1,6 +1,7 @@
 //! Clusters whose nodes join by invitation, move between addresses, or run inside a program.
 
 mod access;
+mod clusters;
 mod conversion;
 mod embedded;
 mod homes;

@@ -13,20 +13,24 @@ use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::authority::{Authority, development_directory};
 use starling_transport::certificate::Credentials;
 use starling_transport::identity::Role;
+use starling_transport::saved_clusters::{Choice, LOGIN_KEY_FILE, Purpose};
 
 use super::connection_settings::{Addresses, ConnectionSettings, lacks_development_ca};
-use super::connector::{Connector, CredentialReloader, LOGIN_KEY_FILE};
+use super::connector::{Connector, CredentialReloader};
 use crate::failure::Failure;
 
 /// Cluster addresses and client credentials.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
-    /// Addresses of one or more nodes; the rest are discovered [env: STARLING_CONNECT] [default: from
-    /// client.toml, or this machine's peer, or 127.0.0.1:7400]
+    /// Use this cluster from `starling cluster list` instead of the default [env: STARLING_CLUSTER]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["lab", "ca"])]
+    pub(crate) cluster: Option<String>,
+    /// Addresses of one or more nodes; the rest are discovered [env: STARLING_CONNECT] [default: those of the
+    /// default cluster, or 127.0.0.1:7400]
     #[arg(long, value_name = "ADDR,..", value_delimiter = ',')]
     pub(crate) connect: Vec<String>,
-    /// CA certificate (PEM) [env: STARLING_CA] [default: from client.toml, or this machine's peer, or the development CA]
+    /// CA certificate (PEM) [env: STARLING_CA] [default: that of the default cluster, or the development CA]
     #[arg(long, value_name = "FILE", requires_all = ["cert", "key"])]
     pub(crate) ca: Option<PathBuf>,
     /// Client certificate (PEM) [env: STARLING_CERT]
@@ -44,6 +48,11 @@ pub(crate) struct ConnectionArgs {
     /// Timeout for each operation, such as 500ms or 2s [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) deadline: Option<Duration>,
+    #[arg(skip)]
+    pub(crate) purpose: Purpose,
+    /// The saved cluster from which [`or_defaults`](ConnectionArgs::or_defaults) has taken the credentials.
+    #[arg(skip)]
+    pub(crate) saved: Option<Choice>,
 }
 
 /// Parses a node name, for clap.
@@ -52,14 +61,34 @@ pub(crate) fn parse_name(text: &str) -> Result<Name, String> {
 }
 
 impl ConnectionArgs {
-    /// Fills in missing options from the [environment and `client.toml`](super::connection_settings).
+    /// Makes the command use the key of this machine's peer, even if the machine is logged in to the same cluster.
+    pub(crate) fn for_administration(&self) -> ConnectionArgs {
+        ConnectionArgs { purpose: Purpose::Administration, ..self.clone() }
+    }
+
+    /// Fills in missing options from the [environment and the saved clusters](super::connection_settings).
     pub(crate) fn or_defaults(self) -> Result<ConnectionArgs, Failure> {
-        let ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline } = self;
+        if self.saved.is_some() {
+            return Ok(self);
+        }
+        let ConnectionArgs { cluster, connect, ca, cert, private_key, lab, via, deadline, purpose, .. } =
+            self;
         let given = ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key };
-        let ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key } =
-            given.or_defaults()?;
+        let (ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key }, saved) =
+            given.or_defaults(cluster, purpose)?;
         let connect = connect.iter().map(|text| complete(text, NODE_PORT)).collect();
-        Ok(ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline })
+        Ok(ConnectionArgs {
+            cluster: None,
+            connect,
+            ca,
+            cert,
+            private_key,
+            lab,
+            via,
+            deadline,
+            purpose,
+            saved,
+        })
     }
 
     /// Converts the flags to options for the client library.
@@ -75,7 +104,10 @@ impl ConnectionArgs {
                 let record = LabRecord::load(dir).map_err(Failure::failed)?;
                 (record.addresses(), record.client_credentials().map_err(Failure::failed)?)
             }
-            None => (self.seeds()?, self.credentials()?),
+            None => {
+                let cluster = self.saved.as_ref().map(|saved| saved.known.clone()).unwrap_or_default();
+                (self.seeds()?, self.credentials()?.only_for(cluster))
+            }
         };
         crate::expiry::warn_once(credentials.lifetime());
         let mut options = ConnectOptions::new(seeds, credentials);
@@ -88,7 +120,7 @@ impl ConnectionArgs {
             .as_ref()
             .filter(|key| key.ends_with(LOGIN_KEY_FILE))
             .map(|key| key.with_file_name(""));
-        Ok(Connector { options, reloader, login })
+        Ok(Connector { reloader, login, saved: self.saved.clone(), ..options.into() })
     }
 
     /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped. Fails

@@ -1,26 +1,29 @@
-//! Defaults for the connection flags, taken from environment variables and then from `client.toml`.
+//! Defaults for the connection flags, taken from environment variables and then from a saved cluster's `client.toml`.
 //!
 //! | flag | variable | in `client.toml` |
 //! | --- | --- | --- |
 //! | `--connect` | `STARLING_CONNECT` | `connect` |
 //! | `--lab` | `STARLING_LAB` | `lab` |
 //! | `--ca`, `--cert`, `--key` | `STARLING_CA`, `STARLING_CERT`, `STARLING_KEY` | `ca`, `cert`, `key` |
+//! | `--cluster` | `STARLING_CLUSTER` | |
 //!
-//! The file is in the configuration directory. Settings form two groups: the location (`connect` or `lab`,
-//! never both) and the credentials (all three files). Each group is taken as a whole from the first source
-//! that sets any part of it. If no source sets anything, the [default peer](super::default_peer) is used.
+//! Settings form two groups: the location (`connect` or `lab`, never both) and the credentials (all three files). Each
+//! group is taken as a whole from the first source that sets any part of it. `--cluster` skips the variables.
+//! [`SavedClusters`] decides which file applies.
 
-use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use starling_server::config::{ConfigError, load_toml};
+use starling_server::config::load_toml;
 use starling_transport::address::{NODE_PORT, complete};
-use starling_transport::authority::{config_directory, development_directory};
+use starling_transport::authority::development_directory;
 use starling_transport::client_file::FILE_NAME;
+use starling_transport::saved_clusters::{
+    CLUSTER_VARIABLE, Choice, Purpose, SavedClusters, is_running, named_by_environment,
+};
 
-use super::default_peer;
+use super::saved_clusters;
 use crate::failure::Failure;
 
 /// The settings from one source: flags, environment or file.
@@ -61,40 +64,73 @@ pub(super) fn lacks_development_ca() -> bool {
     development_directory().is_ok_and(|directory| matches!(directory.try_exists(), Ok(false)))
 }
 
+fn one_localhost(address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        IpAddr::V6(Ipv6Addr::LOCALHOST) => (Ipv4Addr::LOCALHOST, address.port()).into(),
+        _ => address,
+    }
+}
+
 impl ConnectionSettings {
-    /// Fills in missing settings from the environment, the file and the default peer.
-    pub(super) fn or_defaults(self) -> Result<ConnectionSettings, Failure> {
-        let named = self.or_named()?;
-        let Some(data) = default_peer::link().filter(|_| !named.has_identity() && named.lab.is_none()) else {
-            return Ok(named);
+    /// Fills in missing settings from the environment and from a saved cluster, which `cluster` may name. Also returns
+    /// that cluster, if the credentials are its own.
+    pub(super) fn or_defaults(
+        self,
+        cluster: Option<String>,
+        purpose: Purpose,
+    ) -> Result<(ConnectionSettings, Option<Choice>), Failure> {
+        let (given, cluster) = match (cluster, named_by_environment()) {
+            (Some(name), _) => (self, Some(name)),
+            (None, Some(name)) if !self.is_complete() => {
+                if ConnectionSettings::of_environment()? != ConnectionSettings::default() {
+                    return Err(Failure::Usage(format!(
+                        "{CLUSTER_VARIABLE} cannot be combined with STARLING_CONNECT, STARLING_LAB or STARLING_CA"
+                    )));
+                }
+                (self, Some(name))
+            }
+            (None, _) => (self.or_else(ConnectionSettings::of_environment)?, None),
         };
-        let peer = ConnectionSettings::of_file(&data.join(FILE_NAME))?;
-        // An address alone means the development CA, unless it is one of the peer's cluster. Another node may have the
-        // first address, the peer's own, while it is stopped. No running node can trust a CA that does not exist yet.
-        let localhost = |address: SocketAddr| match address.ip() {
-            IpAddr::V6(Ipv6Addr::LOCALHOST) => (Ipv4Addr::LOCALHOST, address.port()).into(),
-            _ => address,
-        };
-        let known = peer.connect.0.iter().skip(usize::from(!default_peer::is_running(&data)));
-        let known = Vec::from_iter(known.filter_map(|text| text.parse().ok()).map(localhost));
-        let mut addresses =
-            named.connect.0.iter().flat_map(|text| complete(text, NODE_PORT).to_socket_addrs()).flatten();
-        if !named.has_place()
-            || lacks_development_ca()
-            || (peer.has_identity() && addresses.any(|address| known.contains(&localhost(address))))
-        {
-            return named.or_else(|| Ok(peer));
+        if given.is_complete() {
+            return Ok((given, None));
         }
-        Ok(named)
+        let saved = saved_clusters::load()?;
+        let chosen = match saved.choose(cluster.as_deref(), purpose) {
+            chosen if cluster.is_some() || given == ConnectionSettings::default() => {
+                chosen.map_err(Failure::Failed)?
+            }
+            // An address alone, or credentials alone, may be meant for a node that the default peer has nothing to do with.
+            default => default.unwrap_or_default().filter(|choice| !choice.is_peer || choice.has_both),
+        };
+        let (settings, chosen) = given.or_saved(chosen)?;
+        if settings.has_identity() || settings.lab.is_some() {
+            return Ok((settings, chosen));
+        }
+        let peer = settings.peer_for_address(&saved);
+        settings.or_saved(peer.or(chosen))
     }
 
-    /// Fills in missing settings from the environment, then from the file.
-    pub(super) fn or_named(self) -> Result<ConnectionSettings, Failure> {
-        let settings = self.or_else(ConnectionSettings::of_environment)?;
-        settings.or_else(|| match config_directory() {
-            Ok(directory) => ConnectionSettings::of_file(&directory.join(FILE_NAME)),
-            Err(_) => Ok(ConnectionSettings::default()),
-        })
+    /// An address without credentials means the development CA, unless it is in the cluster of one of this machine's peers.
+    fn peer_for_address(&self, saved: &SavedClusters) -> Option<Choice> {
+        let peers = Vec::from_iter(saved.choices(Purpose::Administration).filter(|choice| choice.is_peer));
+        let first = peers.first().filter(|_| self.has_place())?;
+        let addresses = self.connect.0.iter().flat_map(|text| complete(text, NODE_PORT).to_socket_addrs());
+        let addresses = Vec::from_iter(addresses.flatten().map(one_localhost));
+        let knows_address = |peer: &&Choice| {
+            let file = ConnectionSettings::of_file(&peer.folder.join(FILE_NAME)).unwrap_or_default();
+            // Another node may have the first address, the peer's own, while the peer is stopped.
+            let known = file.connect.0.iter().skip(usize::from(!is_running(&peer.folder)));
+            known.filter_map(|text| text.parse().ok()).any(|known| addresses.contains(&one_localhost(known)))
+        };
+        // No running node can trust a CA that does not exist yet.
+        peers.iter().find(knows_address).or_else(|| lacks_development_ca().then_some(first)).cloned()
+    }
+
+    fn or_saved(self, choice: Option<Choice>) -> Result<(ConnectionSettings, Option<Choice>), Failure> {
+        let Some(choice) = choice else { return Ok((self, None)) };
+        let has_identity = self.has_identity();
+        let settings = self.or_else(|| ConnectionSettings::of_file(&choice.folder.join(FILE_NAME)))?;
+        Ok((settings, (!has_identity).then_some(choice)))
     }
 
     /// Fills in each group of settings (location or credentials) that is unset in `self` from `other`.
@@ -104,8 +140,7 @@ impl ConnectionSettings {
         other: impl FnOnce() -> Result<ConnectionSettings, Failure>,
     ) -> Result<ConnectionSettings, Failure> {
         let (has_place, has_identity) = (self.has_place(), self.has_identity());
-        // A lab supplies its own credentials.
-        if self.lab.is_some() || (has_place && has_identity) {
+        if self.is_complete() {
             return Ok(self);
         }
         let other = other()?;
@@ -113,6 +148,11 @@ impl ConnectionSettings {
         let (ca, cert, key) =
             if has_identity { (self.ca, self.cert, self.key) } else { (other.ca, other.cert, other.key) };
         Ok(ConnectionSettings { connect, lab, ca, cert, key })
+    }
+
+    /// A lab supplies its own credentials.
+    fn is_complete(&self) -> bool {
+        self.lab.is_some() || (self.has_place() && self.has_identity())
     }
 
     fn has_place(&self) -> bool {
@@ -139,14 +179,8 @@ impl ConnectionSettings {
 
     /// Reads a settings file. Paths in it are relative to the file's directory.
     fn of_file(file: &Path) -> Result<ConnectionSettings, Failure> {
-        let settings: ConnectionSettings = match load_toml(file) {
-            Err(ConfigError::File { error, .. })
-                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
-            {
-                return Ok(ConnectionSettings::default());
-            }
-            settings => settings.map_err(|error| Failure::Usage(error.to_string()))?,
-        };
+        let settings: ConnectionSettings =
+            load_toml(file).map_err(|error| Failure::Usage(error.to_string()))?;
         let in_directory = |path: Option<PathBuf>| path.map(|path| file.with_file_name("").join(path));
         let settings = ConnectionSettings {
             connect: settings.connect,

@@ -3,17 +3,19 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 
 use futures_lite::future::block_on;
-use starling_client::{Client, ConnectError, ConnectOptions, Credentials, MemberView, Name, Phase};
+use starling_client::{
+    Client, ClusterId, ConnectError, ConnectOptions, Credentials, MemberView, Name, Phase,
+};
+use starling_transport::access::REVOKED;
 use starling_transport::client_file::ClientFile;
+use starling_transport::saved_clusters::Choice;
 
 use crate::file_watch::FileWatch;
 
 const SEEDS_MAX: usize = 32;
-
-pub(crate) const LOGIN_KEY_FILE: &str = "login.key";
 
 /// Creates a command's clients. They follow changes to the certificate files for as long as it exists.
 pub(crate) struct Connector {
@@ -21,6 +23,9 @@ pub(crate) struct Connector {
     pub(super) reloader: Option<CredentialReloader>,
     /// The directory in which `starling login` has saved the credentials.
     pub(super) login: Option<PathBuf>,
+    pub(super) saved: Option<Choice>,
+    /// The cluster of the first client, to which all later ones are limited.
+    pub(super) cluster_id: OnceLock<ClusterId>,
 }
 
 pub(super) struct CredentialReloader {
@@ -56,13 +61,14 @@ impl CredentialReloader {
 
 impl From<ConnectOptions> for Connector {
     fn from(options: ConnectOptions) -> Connector {
-        Connector { options, reloader: None, login: None }
+        Connector { options, reloader: None, login: None, saved: None, cluster_id: OnceLock::new() }
     }
 }
 
 impl Connector {
     pub(crate) fn connect(&self) -> Result<Client, ConnectError> {
-        let client = self.connect_with(self.options.clone())?;
+        let client =
+            self.connect_with(self.options.clone()).inspect_err(|error| self.name_other_key(error))?;
         // The saved addresses follow the members, or they would in time all belong to former ones.
         if let Some((folder, Ok(file))) = self.login.as_ref().map(|folder| (folder, ClientFile::load(folder)))
             && let addresses = member_addresses(&client.members())
@@ -78,19 +84,47 @@ impl Connector {
         self.connect_with(self.options.clone().via(node))
     }
 
+    /// The data directory of the peer whose key is used, if it is a saved cluster's.
+    pub(crate) fn peer_directory(&self) -> Option<PathBuf> {
+        self.saved.as_ref().filter(|saved| saved.is_peer).map(|saved| saved.folder.clone())
+    }
+
     /// A flag that reloads the files when it is set; `None` if the credentials are not from files.
     pub(crate) fn reload_request(&self) -> Option<Arc<AtomicBool>> {
         self.reloader.as_ref().map(|reloader| Arc::clone(&reloader.watch.request))
     }
 
     fn connect_with(&self, mut options: ConnectOptions) -> Result<Client, ConnectError> {
-        let Some(reloader) = &self.reloader else { return block_on(Client::connect(options)) };
         // Holding the lock makes a reload wait until it can reach the new client too.
-        let mut state = lock(&reloader.state);
-        options.credentials = state.reloaded.clone().unwrap_or(options.credentials);
+        let mut state = self.reloader.as_ref().map(|reloader| lock(&reloader.state));
+        let mut cluster = options.credentials.cluster().clone();
+        cluster.id = cluster.id.or(self.cluster_id.get().copied());
+        let reloaded = state.as_ref().and_then(|state| state.reloaded.clone());
+        options.credentials = reloaded.unwrap_or(options.credentials).only_for(cluster);
         let client = block_on(Client::connect(options))?;
-        state.clients.push(client.clone());
+        if let Some(id) = client.cluster_id() {
+            let _ = self.cluster_id.set(id);
+        }
+        if let Some(state) = &mut state {
+            state.clients.push(client.clone());
+        }
         Ok(client)
+    }
+
+    /// If a cluster has both a login and a peer here, the key of one may be outdated while the other works.
+    fn name_other_key(&self, error: &ConnectError) {
+        static NAMED: Once = Once::new();
+        let Some(Choice { name, is_peer, has_both: true, .. }) = &self.saved else { return };
+        let (used, other, command) =
+            if *is_peer { ("peer", "login", "cluster forget") } else { ("login", "peer", "logout") };
+        if [REVOKED, "untrusted CA"].iter().any(|reason| error.to_string().contains(reason)) {
+            NAMED.call_once(|| {
+                eprintln!(
+                    "note: this command uses the key of this machine's {used}. To use that of its {other}, run \
+                     `starling {command} {name}`"
+                );
+            });
+        }
     }
 }
 

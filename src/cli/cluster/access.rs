@@ -8,10 +8,11 @@ use starling_client::{AskError, Client, Code, ConnectOptions, Name};
 use starling_core::access::{AccessList, Grant, KeyId, Kind};
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_transport::access::REVOKED;
+use starling_transport::saved_clusters::is_running;
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::connector::Connector;
-use crate::args::default_peer;
+use crate::args::saved_clusters;
 use crate::failure::Failure;
 use crate::requests::session::ask_problem;
 
@@ -35,7 +36,7 @@ pub(crate) struct Access {
 
 impl Access {
     pub(crate) fn connect(connection: &ConnectionArgs) -> Result<Access, Failure> {
-        Access::open(connection.clone().or_defaults()?.connector()?)
+        Access::open(connection.for_administration().or_defaults()?.connector()?)
     }
 
     pub(crate) fn open(connector: Connector) -> Result<Access, Failure> {
@@ -94,10 +95,10 @@ impl Access {
         let directory = match self.ask(AccessRequest::Show).map_err(Failure::failed)? {
             AccessAnswer::Convertible { directory } => directory.map(std::path::PathBuf::from),
             AccessAnswer::List(list) if list.ca().is_some() => return Ok(self),
-            AccessAnswer::List(_) => default_peer::directory(),
+            AccessAnswer::List(_) => self.connector.peer_directory(),
             AccessAnswer::OwnCa => return Err(Failure::failed(OWN_CA)),
         };
-        let data = directory.filter(|data| default_peer::is_running(data)).ok_or_else(|| {
+        let data = directory.filter(|data| is_running(data)).ok_or_else(|| {
             Failure::failed(
                 "run this on the machine of a running peer, as its user, and connect to that peer",
             )
@@ -121,7 +122,15 @@ impl Access {
                 }
             }
             if let Some(converted) = Access::of_converted(&data) {
-                default_peer::link_to(&data, false);
+                let list = converted.list()?;
+                match saved_clusters::edit(|saved| saved.add_peer(&data, Some(&list), false)) {
+                    Ok((saved, name)) => {
+                        if let Some(advice) = saved_clusters::unless_default(&saved, &name) {
+                            eprintln!("note: {advice}");
+                        }
+                    }
+                    Err(error) => eprintln!("warning: other commands will not find this peer: {error}"),
+                }
                 return Ok(converted);
             }
             std::thread::sleep(POLL_INTERVAL);

@@ -17,7 +17,7 @@ use crate::requests::session::ask_problem;
 /// A connector with a short default deadline, because every report has to wait out the deadline if a
 /// node is down.
 pub(crate) fn connector(connection: &ConnectionArgs) -> Result<Connector, Failure> {
-    let mut connector = connection.clone().or_defaults()?.connector()?;
+    let mut connector = connection.for_administration().or_defaults()?.connector()?;
     connector.options.deadlines.request = connection.deadline.unwrap_or(Duration::from_secs(2));
     Ok(connector)
 }

@@ -22,7 +22,11 @@ pub(crate) fn wait_for_connection(
 ) -> Result<Duration, Failure> {
     let (_spinner, began) = (output::spinner("waiting for a node"), Instant::now());
     let is_settled = || {
-        let resolved = connection.clone().or_defaults()?;
+        let resolved = match connection.for_administration().or_defaults() {
+            // The peer of the default cluster may be about to get its files back.
+            Err(Failure::Failed(_)) if connection.cluster.is_none() => return Ok(false),
+            resolved => resolved?,
+        };
         match (&resolved.lab, &resolved.ca) {
             (None, None) => match resolved.connector() {
                 Err(usage @ Failure::Usage(_)) => Err(usage),

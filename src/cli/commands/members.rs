@@ -81,13 +81,13 @@ impl MembersArgs {
             None => {}
         }
         if self.matrix {
-            let mut connector = self.connection.clone().or_defaults()?.connector()?;
+            let mut connector = self.connection.for_administration().or_defaults()?.connector()?;
             connector.options.deadlines.request = self.connection.deadline.unwrap_or(matrix::TIMEOUT);
             let session = Session::open(connector).map_err(Failure::failed)?;
             output::line(&matrix::render(&matrix::ask(session.client()), self.json));
             return Ok(());
         }
-        let session = Session::connect(&self.connection)?;
+        let session = Session::connect(&self.connection.for_administration())?;
         let topology = block_on(session.client().topology()).map_err(Failure::failed)?;
         output::line(&render(&topology, &program_versions(session.client()), self.json));
         Ok(())

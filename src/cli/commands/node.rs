@@ -27,9 +27,9 @@ use self::invitation::InvitationArgs;
 use self::loading::{Loaded, Sources};
 use self::redis::RedisService;
 use self::reload::Reloader;
-use crate::args::default_peer;
 use crate::args::local_path::local_path;
 use crate::args::redis::AllowArgs;
+use crate::args::saved_clusters;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files, private};
 
@@ -39,7 +39,7 @@ pub(super) const SHARED_SETTINGS_VARIABLE: &str = "STARLING_SHARED_SETTINGS";
 /// Run a node
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-With --new or --invite, the node is a peer: it follows its machine's addresses, keeps its own certificate, and \
+With --new or an invitation, the node is a peer: it follows its machine's addresses, keeps its own certificate, and \
 remembers its flags in DIR/peer.toml. Later starts need no flags. A new node on a wildcard address without \
 other cluster flags is a first peer too.
 
@@ -60,7 +60,7 @@ Examples:
 
   # The first peer, a peer that `starling invite` invited, and a later start
   starling node --new
-  starling node --invite TEXT
+  STARLING_INVITE=TEXT starling node
   starling node
 
   # One of three initial members
@@ -77,8 +77,8 @@ pub(crate) struct NodeArgs {
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Data directory; only one process can use it at a time [default: that of this machine's peer, or
-    /// ~/.local/share/starling/peer]
+    /// Data directory; only one process can use it at a time [default: that of the default cluster's peer, or
+    /// of this machine's only peer, or ~/.local/share/starling/peer]
     #[arg(long, value_name = "DIR", value_parser = local_path())]
     data: Option<PathBuf>,
     /// Address to listen on; port 0 picks a free port [default: 127.0.0.1:7400; for a peer, port 7400 on all
@@ -318,7 +318,9 @@ impl Observer for Services {
         if let Some(peer) = &self.peer {
             peer.follow(&node);
             if peer.is_peer {
-                default_peer::on_peer_started(&self.config.data, node.local_address(), peer.is_first);
+                let current = peer.access_list();
+                let list = current.as_ref().map(|current| &current.list);
+                saved_clusters::on_peer_started(&self.config.data, node.local_address(), list, peer.is_first);
             }
         }
         if let Some(tap) = &self.tap {

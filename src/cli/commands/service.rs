@@ -5,10 +5,11 @@ use std::process::Command;
 
 use starling_node::peer::SETTINGS_FILE;
 use starling_transport::authority::{CONFIG_DIR_VARIABLE, config_directory};
+use starling_transport::saved_clusters::is_running;
 use starling_transport::small_file;
 
-use crate::args::default_peer;
 use crate::args::local_path::local_path;
+use crate::args::saved_clusters;
 use crate::failure::{CommandResult, Failure};
 use crate::{output, private};
 
@@ -18,7 +19,7 @@ const UNIT: &str = "starling-peer.service";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The unit is starling-peer.service: a user unit, or a system unit for root. Start the peer once with \
-`starling node --new` or `--invite`, and stop it, before you install the service.
+`starling node --new` or an invitation, and stop it, before you install the service.
 
 Examples:
   starling service install
@@ -33,7 +34,7 @@ pub(crate) struct ServiceArgs {
 enum What {
     /// Install and start the service, which then starts at boot
     Install {
-        /// The peer's data directory [default: that of this machine's peer]
+        /// The peer's data directory [default: the one that `starling node` uses]
         #[arg(long, value_name = "DIR", value_parser = local_path())]
         data: Option<PathBuf>,
         /// Print the unit and change nothing
@@ -80,7 +81,7 @@ impl ServiceArgs {
             text.lines().for_each(output::line);
             return Ok(());
         }
-        if default_peer::is_running(&data) {
+        if is_running(&data) {
             return Err(Failure::failed(
                 "the peer is running: stop it first, so that the service can start it",
             ));
@@ -103,7 +104,11 @@ impl ServiceArgs {
 
 /// The absolute path of the directory of a peer that has a cluster. The service must never have to create or join one.
 fn joined_peer(data: Option<PathBuf>) -> Result<PathBuf, Failure> {
-    let data = data.or_else(default_peer::directory).and_then(|data| data.canonicalize().ok());
+    let data = match data {
+        Some(data) => Some(data),
+        None => saved_clusters::load()?.own_peer().map_err(Failure::Failed)?.map(Path::to_owned),
+    };
+    let data = data.and_then(|data| data.canonicalize().ok());
     let has_joined = |data: &PathBuf| {
         let is_outside =
             || starling_server::stored_identity(data).is_ok_and(|(_, cluster)| cluster.is_none());
@@ -111,7 +116,7 @@ fn joined_peer(data: Option<PathBuf>) -> Result<PathBuf, Failure> {
     };
     data.filter(has_joined).ok_or_else(|| {
         Failure::failed(
-            "there is no peer that has joined a cluster: run `starling node --new` or `--invite TEXT` first",
+            "there is no peer that has joined a cluster: first run `starling node --new`, or the command that `starling invite` prints",
         )
     })
 }

@@ -6,6 +6,7 @@ use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::authority::config_directory;
 use starling_transport::certificate::Credentials;
 use starling_transport::client_file::{ClientFile, FILE_NAME};
+use starling_transport::saved_clusters::{Purpose, SavedClusters, named_by_environment};
 
 use super::connect::ConnectOptions;
 use super::look_up;
@@ -31,26 +32,29 @@ impl ConnectOptions {
         }
     }
 
-    /// The addresses and credentials that `starling login` has saved for this user. On a peer's machine that has none,
-    /// those of the peer, which is an admin.
+    /// The addresses and credentials of the cluster that commands use: the one that `STARLING_CLUSTER` names, or else
+    /// this user's default. They are those of its login, or else those of its peer on this machine, which is an admin.
+    /// If that cluster is gone, the error lists the others.
     pub async fn from_login() -> Result<ConnectOptions, OptionsError> {
-        let own = config_directory().map_err(|error| OptionsError(error.to_string()))?;
-        match [own.clone(), own.join("peer")].into_iter().find(|folder| folder.join(FILE_NAME).exists()) {
-            Some(folder) => ConnectOptions::from_login_in(&folder).await,
-            None => Err(OptionsError(format!(
-                "there is no {FILE_NAME} in {}: run `starling login`",
-                own.display()
-            ))),
-        }
+        let directory = config_directory().map_err(|error| OptionsError(error.to_string()))?;
+        ConnectOptions::of_saved(&directory, named_by_environment().as_deref()).await
     }
 
-    /// Like [`from_login`](ConnectOptions::from_login), for the directory that `STARLING_CONFIG_DIR` named during the
-    /// login, or for a peer's data directory.
+    /// Like [`from_login`](ConnectOptions::from_login), for the default cluster of another configuration directory, or for
+    /// the directory of one login or peer.
     pub async fn from_login_in(directory: &Path) -> Result<ConnectOptions, OptionsError> {
-        let ClientFile { connect, ca, cert, key } = ClientFile::load(directory).map_err(OptionsError)?;
-        let [ca, cert, key] = [ca, cert, key].map(|file| directory.join(file.unwrap_or_default()));
+        ConnectOptions::of_saved(directory, None).await
+    }
+
+    async fn of_saved(directory: &Path, cluster: Option<&str>) -> Result<ConnectOptions, OptionsError> {
+        let chosen = SavedClusters::load(directory).and_then(|saved| saved.choose(cluster, Purpose::Data));
+        let choice = chosen.map_err(OptionsError)?.ok_or_else(|| {
+            OptionsError(format!("there is no {FILE_NAME} in {}: run `starling login`", directory.display()))
+        })?;
+        let ClientFile { connect, ca, cert, key } = ClientFile::load(&choice.folder).map_err(OptionsError)?;
+        let [ca, cert, key] = [ca, cert, key].map(|file| choice.folder.join(file.unwrap_or_default()));
         let credentials =
             Credentials::load(&ca, &cert, &key).map_err(|error| OptionsError(error.to_string()))?;
-        ConnectOptions::resolve(connect, credentials).await
+        ConnectOptions::resolve(connect, credentials.only_for(choice.known)).await
     }
 }

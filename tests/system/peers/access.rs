@@ -52,8 +52,9 @@ fn client_logs_in_and_gets_only_what_the_list_says() {
         operator.run(line).failed(1, "run this on a peer's machine");
     }
     let again = peer.invite(&["--client", "again"]);
-    shop.run(&format!("login {}", again.text())).failed(1, "add --replace");
     Machine::new().fail_to_start(&["--invite", &again.text()]).failed(1, "the invitation is for a client");
+    shop.run(&format!("login {}", again.text())).failed(1, "add --replace");
+    shop.run("login").failed(2, "no invitation");
 
     assert_says(&peer.run("access revoke shop").ok().out, "revoked the client shop");
     assert!(wait(client.get("shop/a").deadline(std::time::Duration::from_secs(1))).is_err());

@@ -108,10 +108,9 @@ fn peer_remembers_its_flags_and_yields_to_other_connections() {
     assert!(!std::fs::read_to_string(host.home.path("cluster/peer.toml")).unwrap().contains("faults"));
 
     let throwaway = host.start("starling node --new --data test --listen 0.0.0.0:7700");
-    wait_for_log(&throwaway, "now use this peer");
-    wait_for_log(&host.start("starling node --data cluster"), "do not use this peer by default");
+    wait_for_log(&throwaway, "is not this machine's default cluster");
+    wait_for_log(&host.start("starling node"), "now use this peer");
     drop(throwaway);
-    wait_for_log(&host.start("starling node --data cluster"), "now use this peer");
 
     host.run("starling node --data plain").failed(1, "--found 1");
     let plain = host.start("starling node --data plain --found 1");
@@ -121,9 +120,11 @@ fn peer_remembers_its_flags_and_yields_to_other_connections() {
 
     host.home.write(".config/starling/client.toml", b"connect = '7400'");
     let peer = host.start("starling node --data cluster");
-    wait_for_log(&peer, "give them --connect 127.0.0.1:7600");
+    wait_for_log(&peer, "is not this machine's default cluster");
     assert_eq!(host.run("starling get owner").ok().out, "plain\n");
     assert_eq!(host.run("starling get owner --connect :7600").ok().out, "peer\n");
+    host.home.write(".config/starling/client.toml", b"connect = '7600'");
+    assert_eq!(host.run("starling get owner").ok().out, "peer\n");
 }
 
 #[test]
@@ -132,7 +133,16 @@ fn peer_of_the_development_ca_does_not_replace_its_ca_or_its_cluster_by_accident
     let host = network.host(1);
     let peer = host.start("starling node --data cluster --listen 0.0.0.0 --found 1");
     wait_for_log(&peer, "now use this peer");
+    let settings = host.home.path("cluster/peer.toml");
+    eventually("the peer has a cluster", || {
+        std::fs::read_to_string(&settings).unwrap().contains("cluster_id")
+    });
     drop(peer);
+    let other = host.start("starling node --data other --found 1");
+    wait_for_log(&other, "serving");
+    host.run("starling set diary secret").failed(1, "belongs to another cluster");
+    drop(other);
+
     let authority = host.home.path(".config/starling/authority");
     std::fs::remove_dir_all(&authority).unwrap();
     host.run("starling node --data cluster").failed(1, "the CA of this peer is not in");

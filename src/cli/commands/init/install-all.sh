@@ -95,7 +95,7 @@ if [ -z "$mode" ]; then
 fi
 
 # Variables that name another cluster must not override this one's admin/client.toml.
-unset STARLING_CONNECT STARLING_LAB STARLING_CA STARLING_CERT STARLING_KEY
+unset STARLING_CLUSTER STARLING_CONNECT STARLING_LAB STARLING_CA STARLING_CERT STARLING_KEY
 export STARLING_CONFIG_DIR=admin
 ask() { "$starling" "$@" --wait "${WAIT:-30m}" >/dev/null; }
 exec 9<hosts

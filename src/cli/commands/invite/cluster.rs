@@ -53,7 +53,7 @@ impl Cluster {
             .own_peer()
             .and_then(|own| Some(named(&members, own.as_str()).next()?.entry.addresses.clone()));
         let own_addresses =
-            own.ok_or_else(|| Failure::failed("only a peer can invite: run this on a peer's machine"))?;
+            own.ok_or_else(|| Failure::failed("only a peer can invite: run this on a peer's machine, with --cluster if the peer is not in the default cluster"))?;
         if let Invitee::Client(name, _) = &invitee
             && list.valid().values().any(|grant| grant.name == name.as_str())
         {
@@ -93,7 +93,7 @@ impl Cluster {
                 return Err("the invitation is for a client: use `starling login`".to_owned());
             }
             (Invitee::Peer(_), true) => {
-                return Err("the invitation is for a peer: use `starling node --invite`".to_owned());
+                return Err("the invitation is for a peer: use `starling node`".to_owned());
             }
             (Invitee::Client(name, rights), true) => (name.clone(), Kind::Client(rights.clone())),
             (Invitee::Peer(invited), false) => {

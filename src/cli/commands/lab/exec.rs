@@ -47,8 +47,8 @@ pub(super) fn run(args: &LabArgs, line: &OsStr) -> CommandResult {
 fn run_in(lab: &detached::Started, args: &LabArgs, line: &OsStr, signals: &Signals) -> Result<u8, Failure> {
     let mut command = Command::new("/bin/sh");
     command.arg("-c").arg(line).env("STARLING_LAB", &lab.dir).envs(variables(&lab.dir, &lab.record)?);
-    // `starling` refuses to run if both `STARLING_CONNECT` and `STARLING_LAB` are set.
-    command.env_remove("STARLING_CONNECT").env_remove(THREADS_VARIABLE);
+    // `starling` refuses to run if `STARLING_LAB` is set together with `STARLING_CONNECT` or `STARLING_CLUSTER`.
+    command.env_remove("STARLING_CONNECT").env_remove("STARLING_CLUSTER").env_remove(THREADS_VARIABLE);
     let nodes = lab.record.names();
     eprintln!("lab: {} in {}", super::running(nodes.len()), lab.dir.display());
     if let Some(page) = &lab.page {

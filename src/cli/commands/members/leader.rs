@@ -80,7 +80,7 @@ fn is_refusal(problem: &Problem) -> bool {
 
 /// Waits for any of these nodes that is in the middle of joining by itself.
 pub(super) fn await_joins(connection: &ConnectionArgs, nodes: &[String]) -> CommandResult {
-    let (session, mut leader) = (Session::connect(connection)?, connection.via.clone());
+    let (session, mut leader) = (Session::connect(&connection.for_administration())?, connection.via.clone());
     let (client, mut last_text) = (session.client(), String::new());
     let nodes = nodes.iter().map(|node| resolve(&client.members(), node));
     let nodes: Vec<String> = nodes.collect::<Result<_, _>>().map_err(Failure::Failed)?;
@@ -198,7 +198,7 @@ fn summary(ring: &VersionedRing) -> String {
 }
 
 pub(super) fn cancel(connection: &ConnectionArgs) -> CommandResult {
-    let session = Session::connect(connection)?;
+    let session = Session::connect(&connection.for_administration())?;
     let mut leader = connection.via.clone();
     let began = Instant::now();
     let mut request = RingRequest::QUESTION;
