@@ -202,7 +202,7 @@ fn context_token_and_watch_cursor_stay_valid() {
 }
 
 #[test]
-fn invited_peers_start_from_their_files_and_are_converted() {
+fn invited_peers_start_from_their_files() {
     let machines = [(); 4].map(|()| (Place::new(), free_address().to_string()));
     let start = |binary: &Path, index: usize, flags: &[&str]| {
         let place = &machines[index].0;
@@ -226,36 +226,17 @@ fn invited_peers_start_from_their_files_and_are_converted() {
         )
     };
     let (old, new) = (old_binary(), new_binary());
-    let mut peers = vec![start(&old, 0, &["--listen", first_address])];
+    let mut peers = vec![start(&old, 0, &["--new", "--listen", first_address])];
     eventually("the first peer serves", || peers[0].log().contains("serving"));
     peers.extend([invite(&old, 1), invite(&old, 2)]);
     assert!(on_first(&old, "status --wait 2m").ok().out.contains("3 of 3 nodes up"));
     on_first(&old, "put fruit apple --w all").ok();
 
     peers.drain(..).for_each(stop);
-    // One peer remembers a file of secrets, which the new release no longer has.
-    let (second, secret) =
-        (&machines[1].0, Place::run_command(first.command_of(&old, &["cert", "secret"]), "").ok().out);
-    let with_secrets = start(&old, 1, &["--secrets", &second.write("secrets", secret.as_bytes())]);
-    eventually("the peer has saved its flags", || with_secrets.log().contains("now use this peer"));
-    stop(with_secrets);
     peers.extend([start(&new, 0, &["--listen", first_address]), start(&new, 1, &[]), start(&new, 2, &[])]);
     assert!(on_first(&new, "status --wait 2m").ok().out.contains("3 of 3 nodes up"));
     // Commands on a peer's machine still find that peer and its certificate.
     assert_eq!(machines[2].0.run(&["get", "fruit", "--r", "all"]).ok().out, "apple\n");
-    assert!(!std::fs::read_to_string(second.path("data/peer.toml")).unwrap().contains("secrets"));
-    on_first(&new, "invite --port 0").failed(1, "starling access enable");
-    // The conversion needs no key of the old CA, so an invited peer can run it.
-    second.run(&["access", "enable"]).ok();
-    let files =
-        |place: &Place| ["ca.pem", "peer.pem", "peer.key"].map(|file| place.text(&format!("data/{file}")));
-    eventually("the first peer has the new CA", || {
-        std::fs::read(&files(first)[0]).unwrap() == std::fs::read(&files(second)[0]).unwrap()
-    });
-    assert_eq!(second.run(&["get", "fruit", "--r", "all"]).ok().out, "apple\n");
-    // The first peer listens on loopback, and becomes its machine's peer at its next start.
-    stop(peers.remove(0));
-    peers.push(start(&new, 0, &["--listen", first_address]));
     assert!(first.run(&["status", "--wait", "2m"]).ok().out.contains("3 of 3 nodes up"));
     peers.push(invite(&new, 3));
     assert!(on_first(&new, "status --wait 2m").ok().out.contains("4 of 4 nodes up"));

@@ -59,7 +59,7 @@ Examples:
 
   # Restart one host at a time; upgrade all hosts at once
   prod/install --restart
-  prod/install --upgrade starling_0.7.0_amd64.deb
+  prod/install --upgrade starling_0.8.0_amd64.deb
 
   # Run the bundles on this machine
   starling init prod --rehearse")]

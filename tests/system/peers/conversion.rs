@@ -1,5 +1,4 @@
-//! Clusters that begin with the development CA, and get an access list later. `tests/long/upgrade.rs` converts the peers
-//! of the previous release.
+//! Clusters that begin with the development CA, and get an access list later.
 
 use std::process::Command;
 use std::time::Instant;
