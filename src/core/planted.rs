@@ -199,6 +199,8 @@ bugs! {
     HintsBeforeTheirHolder,
     DirectReadsBeforeDurable,
     RetriesReadOneReplica,
+    /// Not in the catalogue: found by a scenario.
+    PrefixDeletionTrustsTombstones,
     /// Not in the catalogue: found by the simulator's failover test.
     StallsUnnoticed,
     /// Not in the catalogue: found by the simulator's test of slow nodes.

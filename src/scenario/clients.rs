@@ -243,6 +243,9 @@ impl Clients {
                 let cursor = self.cursors.get(&client_request.client).cloned();
                 TargetOperation::Watch(PollChanges { prefix: prefix.clone().into(), cursor })
             }
+            ClientOperation::DeletePrefix { prefix } => {
+                TargetOperation::DeletePrefix { prefix: prefix.clone().into() }
+            }
             ClientOperation::List { prefix, r, reverse } => {
                 TargetOperation::List { prefix: prefix.clone().into(), r: *r, reverse: *reverse }
             }

@@ -346,7 +346,7 @@ fn verb_of(action: &StepAction) -> &'static str {
     match action {
         StepAction::Request(request) => match request.operation {
             ClientOperation::Put { .. } | ClientOperation::MapEdit { .. } => "put",
-            ClientOperation::Delete { .. } => "delete",
+            ClientOperation::Delete { .. } | ClientOperation::DeletePrefix { .. } => "delete",
             ClientOperation::Increment { .. } | ClientOperation::Atomic { .. } => "increment",
             ClientOperation::Get { .. } => "get",
             ClientOperation::Explain { .. } => "explain",

@@ -73,6 +73,7 @@ pub(super) fn request(operation: &ClientOperation) -> String {
         ClientOperation::Members => "members".to_owned(),
         ClientOperation::Watch { .. } => "watch".to_owned(),
         ClientOperation::List { .. } => "list".to_owned(),
+        ClientOperation::DeletePrefix { .. } => "delete-prefix".to_owned(),
     }
 }
 

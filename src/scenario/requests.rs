@@ -61,6 +61,15 @@ impl Requests {
             TargetOperation::Watch(ask) => {
                 client.poll_changes(ask).await.map_or_else(unread, |(page, _)| Answer::Changes(page))
             }
+            TargetOperation::DeletePrefix { prefix } => {
+                match client.delete_prefix(&prefix).allow_empty_prefix().deadline(deadline).await {
+                    Ok(_) => written(Outcome::Committed, None),
+                    Err(error) if error.deleted + error.unknown == 0 => {
+                        written(Outcome::NotApplied, Some(error.problem))
+                    }
+                    Err(error) => written(Outcome::Unknown, Some(error.problem)),
+                }
+            }
             TargetOperation::List { prefix, r, reverse } => {
                 let list = client.list(&prefix).r(r).deadline(deadline);
                 if reverse { list.reverse() } else { list }.await.map_or_else(unread, |page| {

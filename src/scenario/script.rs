@@ -217,6 +217,10 @@ pub enum ClientOperation {
         r: Level,
         reverse: bool,
     },
+    /// Deletes the keys with this prefix.
+    DeletePrefix {
+        prefix: String,
+    },
 }
 
 /// One client's atomic updates of a key, one after the other.
@@ -306,8 +310,8 @@ impl Scenario {
         })
     }
 
-    /// The names of the keys that a step increments, edits as a map, or writes conditionally or repeatedly. The
-    /// checkers skip these keys, because they track only plain puts and who has read them.
+    /// The names of the keys that a step increments, edits as a map, deletes by prefix, or writes conditionally or
+    /// repeatedly. The checkers skip these keys, because they track only plain puts and who has read them.
     #[must_use]
     pub fn unchecked_keys(&self) -> BTreeSet<&str> {
         let is_special = |step: &&Step| {
@@ -324,7 +328,17 @@ impl Scenario {
                         | ClientOperation::Delete { condition: Some(_), .. }
                 )
         };
-        self.steps.iter().filter(is_special).filter_map(|step| step.action.key()).collect()
+        let is_deleted_by_prefix = |key: &&str| {
+            self.steps.iter().any(|step| {
+                matches!(
+                    &step.action,
+                    StepAction::Request(ClientRequest { operation: ClientOperation::DeletePrefix { prefix }, .. })
+                        if key.starts_with(prefix)
+                )
+            })
+        };
+        let special = self.steps.iter().filter(is_special).filter_map(|step| step.action.key());
+        special.chain(self.used_keys().into_iter().filter(is_deleted_by_prefix)).collect()
     }
 
     /// The names of all keys that the steps use.
@@ -372,7 +386,10 @@ impl ClientOperation {
             | ClientOperation::MapEdit { key, .. }
             | ClientOperation::Get { key, .. }
             | ClientOperation::Explain { key } => Some(key),
-            ClientOperation::Members | ClientOperation::List { .. } | ClientOperation::Watch { .. } => None,
+            ClientOperation::Members
+            | ClientOperation::List { .. }
+            | ClientOperation::Watch { .. }
+            | ClientOperation::DeletePrefix { .. } => None,
         }
     }
 }

@@ -81,6 +81,8 @@ pub enum TargetOperation {
     Watch(PollChanges),
     /// Lists up to a thousand keys.
     List { prefix: Bytes, r: Level, reverse: bool },
+    /// Deletes the keys with this prefix.
+    DeletePrefix { prefix: Bytes },
 }
 
 impl TargetOperation {
@@ -97,6 +99,7 @@ impl TargetOperation {
             | TargetOperation::Explain { key }
             | TargetOperation::ReadReplicas { key, .. }
             | TargetOperation::Watch(PollChanges { prefix: key, .. })
+            | TargetOperation::DeletePrefix { prefix: key }
             | TargetOperation::List { prefix: key, .. } => key,
             TargetOperation::Members => &[],
         }

@@ -19,7 +19,7 @@ use starling_core::wire::insert::Insertion;
 use thiserror::Error;
 
 use super::get_many::GetMany;
-use super::list::KeyPage;
+use super::list::{KeyPage, List};
 use crate::client::Client;
 use crate::client::bytes_of;
 use crate::error::WriteError;
@@ -205,7 +205,7 @@ impl DeletePrefix {
     pub async fn count(&self) -> Result<u64, DeletePrefixError> {
         let (mut count, mut next) = (0, Some(self.after.clone()));
         while let Some(after) = next {
-            let page = self.page(&after, PAGE_KEYS).await;
+            let page = self.page(self.client.list(&self.prefix).after(after), PAGE_KEYS).await;
             let page = page.map_err(|problem| DeletePrefixError { deleted: 0, unknown: 0, problem })?;
             count += page.keys.len() as u64;
             next = page.next;
@@ -213,11 +213,11 @@ impl DeletePrefix {
         Ok(count)
     }
 
-    async fn page(&self, after: &[u8], keys_max: u64) -> Result<KeyPage, Problem> {
+    async fn page(&self, list: List, keys_max: u64) -> Result<KeyPage, Problem> {
         if self.prefix.is_empty() && !self.allows_empty_prefix {
             return Err(Problem::new(Code::BadRequest, "the prefix is empty, which would delete every key"));
         }
-        let list = self.client.list(&self.prefix).after(after).limit(keys_max.min(PAGE_KEYS) as usize);
+        let list = list.limit(keys_max.min(PAGE_KEYS) as usize);
         let list = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners);
         list.await.map_err(|error| error.problem().clone())
     }
@@ -258,7 +258,8 @@ impl DeletePrefix {
     async fn next_group(&self, unread: &mut Unread) -> Result<Option<Group>, Problem> {
         if unread.listed.is_empty() {
             let Some(after) = unread.after.as_ref().filter(|_| unread.left > 0) else { return Ok(None) };
-            let page = self.page(after, unread.left).await?;
+            let list = self.client.list(&self.prefix).after(after).confirming_deletions();
+            let page = self.page(list, unread.left).await?;
             unread.left = unread.left.saturating_sub(page.keys.len() as u64);
             (unread.listed, unread.after) = (page.keys, page.next);
         }

@@ -41,6 +41,7 @@ pub struct List {
     after: Vec<Bytes>,
     r: Level,
     limit: usize,
+    confirms_deletions: bool,
     options: CommonOptions,
 }
 
@@ -83,7 +84,21 @@ impl List {
     pub(crate) fn new(cluster: Arc<Cluster>, prefix: &[u8]) -> List {
         let options = CommonOptions::new(&cluster.options.deadlines);
         let (range, after) = (KeyRange::of_prefix(prefix), Vec::new());
-        List { cluster, range, after, r: Level::Majority, limit: LIMIT_DEFAULT, options }
+        List {
+            cluster,
+            range,
+            after,
+            r: Level::Majority,
+            limit: LIMIT_DEFAULT,
+            confirms_deletions: false,
+            options,
+        }
+    }
+
+    /// Omits a key with a tombstone only after an atomic read, so that no later majority read returns its old values.
+    pub(crate) fn confirming_deletions(self) -> List {
+        starling_core::planted!(PrefixDeletionTrustsTombstones => return self);
+        List { confirms_deletions: true, ..self }
     }
 
     /// Leaves out the keys that are less than `first`.
@@ -274,7 +289,8 @@ impl List {
         keys_max: u32,
         ends_at: Moment,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
-        let ask = ListKeys { range: self.range.clone(), keys_max, judges_expiry: true, r: self.r };
+        let (range, includes_deleted) = (self.range.clone(), self.confirms_deletions);
+        let ask = ListKeys { range, keys_max, judges_expiry: true, r: self.r, includes_deleted };
         let ListedKeys { mut keys, undecided, mut through } = self.request(ask).await?;
         // The node marks a key as undecided if it cannot tell whether the key exists, because it may have
         // expired or its replicas disagree. A read decides the question by merging the records, and also repairs
@@ -282,7 +298,9 @@ impl List {
         let undecided: Vec<Bytes> =
             undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();
         let read = |key: Bytes| {
-            let get = Get::new(Arc::clone(&self.cluster), key.clone()).coordinated().r(self.r);
+            let get = Get::new(Arc::clone(&self.cluster), key.clone()).r(self.r);
+            // Replicas nearly always agree on a tombstone, and direct reads share their messages.
+            let get = if includes_deleted { get } else { get.coordinated() };
             // The batch calls this when the read starts, which may be long after the listing did.
             let get = get.deadline(ends_at.since(self.cluster.now()));
             let get = get.wait_for_owners(self.options.wait_for_owners);

@@ -36,6 +36,10 @@ pub struct ListKeys {
     pub judges_expiry: bool,
     /// How many replicas of each slot must reply.
     pub r: Level,
+    /// Whether deleted keys are listed, as undecided. The replicas that reply may hold different tombstones, and a delete
+    /// that only one of them has leaves its value readable on the others.
+    #[serde(default)]
+    pub includes_deleted: bool,
 }
 
 /// The first keys of the range. The page may be short, or even empty, although the range has more keys.

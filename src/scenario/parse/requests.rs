@@ -18,7 +18,7 @@ const SIZE_MAX: u64 = 16 << 20;
 
 /// The verbs of client requests.
 pub(super) fn verbs() -> impl Iterator<Item = &'static str> {
-    VERBS.iter().map(|verb| verb.name).chain(["members", "watch"])
+    VERBS.iter().map(|verb| verb.name).chain(["members", "watch", "delete-prefix"])
 }
 
 /// Parses the rest of a step whose verb is a client request.
@@ -31,9 +31,9 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             None => Err(words.wrong(&word, "should be put, remove or get")),
         };
     }
-    // A watch has the same arguments as a list.
-    let is_watch = verb.text == "watch";
-    let Some(grammar) = Verb::named(if is_watch { "list" } else { &verb.text }) else {
+    // These have the same arguments as a list.
+    let (is_watch, is_deletion) = (verb.text == "watch", verb.text == "delete-prefix");
+    let Some(grammar) = Verb::named(if is_watch || is_deletion { "list" } else { &verb.text }) else {
         let node = words.word("the node to query")?;
         let via = Some(words.node(&node, names)?);
         return Ok(ClientRequest {
@@ -109,6 +109,10 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         Action::List if is_watch && (reverse || r != Level::Majority) => {
             return Err(invalid("a watch has no direction or consistency level"));
         }
+        Action::List if is_deletion && (reverse || r != Level::Majority) => {
+            return Err(invalid("a prefix deletion has no direction or consistency level"));
+        }
+        Action::List if is_deletion => ClientOperation::DeletePrefix { prefix: key },
         Action::List if is_watch => ClientOperation::Watch { prefix: key },
         Action::List => ClientOperation::List { prefix: key, r, reverse },
         Action::Explain => ClientOperation::Explain { key },

@@ -37,7 +37,7 @@ fn all_keys(sim: &mut SimClient) -> KeyRange {
 /// Requests one page. Returns the rest of the range, or `None` after the last page.
 async fn list_page(sim: &mut SimClient, range: KeyRange, r: Level) -> Option<KeyRange> {
     let (keys_max, invoked) = ([1, 3, 1_000][sim.rng.index(3)], sim.now());
-    let ask = ListKeys { range: range.clone(), keys_max, judges_expiry: true, r };
+    let ask = ListKeys { range: range.clone(), keys_max, judges_expiry: true, r, includes_deleted: false };
     let Ok(ListedKeys { keys, undecided, through }) = sim.client.list("").request(ask).await else {
         return Some(range);
     };

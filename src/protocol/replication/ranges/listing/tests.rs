@@ -84,8 +84,16 @@ fn key_with_a_ttl_is_decided_only_on_request_and_by_a_majority() {
     assert_eq!(undecided(false), [0, 1, 2, 3]);
 }
 
+#[test]
+fn deleted_key_is_listed_only_on_request_and_as_undecided() {
+    let pages = [(); 2].map(|()| page(&[("a", Values), ("b", Deleted)], None));
+    let list = |includes_deleted| merged(&pages, ListKeys { includes_deleted, ..ask() }, &[&[OWN, B, C]]);
+    assert_eq!(list(false), listed(&["a"], &[], None));
+    assert_eq!(list(true), listed(&["a", "b"], &[1], None));
+}
+
 fn ask() -> ListKeys {
-    ListKeys { range: KeyRange::default(), keys_max: 9, judges_expiry: true, r: Level::Majority }
+    ListKeys { keys_max: 9, judges_expiry: true, ..ListKeys::default() }
 }
 
 fn start(harness: &mut Harness) -> Vec<Output> {
