@@ -39,8 +39,8 @@
 //! | 32 | [`shared_keys`] | | reads, conditional writes, inserts and listings of keys that combine features |
 //! | 33 | [`leases`] | | the terms of leases |
 //! | 34 | [`maps`] | | every read of a map |
-//! | 35 | | `durable_outputs` | every message and response, against the sender's synced log |
-//! | 36 | | `preconditions` | every output of a node, against the messages that it has received |
+//! | 35 | | `durable_outputs`, `durable_results` | every message and response, against the sender's synced log; atomic reads, against the replicas' logs |
+//! | 36 | | `preconditions`, `keyed_attempts`, `first_fast_ballots`, `decided_keys` | every output of a node, against the messages that it has received |
 //!
 //! Each checker's tests include histories that violate its invariant: a checker that cannot fail is
 //! worthless.

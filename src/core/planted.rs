@@ -199,6 +199,11 @@ bugs! {
     HintsBeforeTheirHolder,
     DirectReadsBeforeDurable,
     RetriesReadOneReplica,
+    WriteBackCountedBeforeDurable,
+    RestartsForgetKeyedReads,
+    FirstFastBallotIgnoresValues,
+    PrefixDeletionWaitsForOneReplica,
+    ListingTrustsOneReport,
     /// Not in the catalogue: found by a scenario.
     PrefixDeletionTrustsTombstones,
     /// Not in the catalogue: found by the simulator's failover test.

@@ -52,6 +52,8 @@ pub(super) struct Host {
     pub(super) copied: CopyState,
     /// When the latest process started.
     pub(super) started_at: Moment,
+    /// What the monotonic clock showed then.
+    pub(super) started_monotonic: Moment,
     /// Whether the next sync fails.
     pub(super) sync_fails: bool,
     /// Whether syncs do not return.
@@ -149,6 +151,7 @@ impl Host {
             has_lost_a_record: false,
             copied: CopyState::Original,
             started_at: Moment::default(),
+            started_monotonic: Moment::default(),
             sync_fails: false,
             has_hung_disk: false,
             slowdown: Slowdown::default(),

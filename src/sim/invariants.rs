@@ -3,15 +3,19 @@
 
 pub mod bounds;
 pub mod common_time;
+pub(crate) mod decided_keys;
 pub mod determinism;
 pub(crate) mod durable_outputs;
+pub(crate) mod durable_results;
 pub(crate) mod fast_ballots;
+pub(crate) mod first_fast_ballots;
 pub mod hint_removal;
 pub(crate) mod hints_known;
 pub mod honest_answers;
 pub mod honest_contexts;
 pub mod incarnations;
 pub mod issued_dots;
+pub(crate) mod keyed_attempts;
 pub mod message_encoding;
 pub(crate) mod no_garbage;
 pub mod one_process;

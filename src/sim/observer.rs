@@ -64,6 +64,8 @@ struct ObservedHost {
     replicas: BTreeMap<usize, ObservedReplica>,
     /// Records that become durable when the log is synced to their position.
     unsynced: VecDeque<(Lsn, usize, Rc<RecordSummary>)>,
+    /// For each key, all writes that have been durable here. A reply that is in flight outlives the record that it was about.
+    ever_synced: BTreeMap<usize, VersionVector>,
     /// Disk requests that await a reply, in order.
     pending: VecDeque<(Ticket, usize, DiskOperation)>,
     /// For each pending hint removal, the hosts of the key's replicas.
@@ -576,9 +578,10 @@ impl Observer {
     }
 
     fn synced(&mut self, host: usize, through: Lsn) {
-        let ObservedHost { unsynced, replicas, synced, .. } = &mut self.hosts[host];
+        let ObservedHost { unsynced, replicas, synced, ever_synced, .. } = &mut self.hosts[host];
         *synced = through;
         while let Some((_, key, summary)) = unsynced.pop_front_if(|(lsn, ..)| *lsn <= through) {
+            ever_synced.entry(key).or_default().join(&summary.context);
             if let Some(replica) = replicas.get_mut(&key) {
                 replica.durable = summary;
             }

@@ -155,7 +155,7 @@ impl BugInjector {
             (clients.sharers, clients.lessees, clients.map_editors) = (false, false, false);
             // Most bugs need requests on nodes that the library's routing would avoid.
             clients.routed_per_mille = 0;
-            clients.keyed_per_mille = 0;
+            (clients.keyed_per_mille, clients.late_repeats_per_mille) = (0, 0);
             clients.ends_with_sessions = entry.checkers.contains(&Invariant::DeletionsForgotten);
             (entry.profile.clients)(clients);
         }

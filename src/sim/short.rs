@@ -21,7 +21,9 @@ const FOCUSES: [Focus; 10] = [
     (4, &[Aim, Ring, Rot, LostDisk], |_| {}),
     (4, &[Ring, Partition], |clients| clients.odd_level_per_mille = 400),
     (4, &[Partition, Echo], |clients| (clients.sloppy_per_mille, clients.adder) = (500, true)),
-    (3, &[Delay, ClientLoss, Clog], |clients| (clients.keyed_per_mille, clients.attempts_max) = (500, 4)),
+    (3, &[Delay, ClientLoss, Clog, Stop], |clients| {
+        (clients.keyed_per_mille, clients.attempts_max) = (500, 4)
+    }),
     (3, &[Crash, Backup, Clone, Clog], |clients| clients.direct_reader = true),
     (3, &[Crash, Sync, CrashApplied], |clients| (clients.swappers, clients.watcher) = (true, true)),
     (4, &[Partition, Delay], |clients| {

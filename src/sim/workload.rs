@@ -70,6 +70,10 @@ struct Run {
     idle_until: Cell<Moment>,
     /// Ordinary clients pause this many times as long as usual, unless it is zero.
     slowdown: Cell<u32>,
+    /// How often the simulation has started a node.
+    starts: Cell<u64>,
+    /// The history indexes of the deletes that prefix deletions have committed, until the simulation takes them.
+    prefix_deletes: RefCell<Vec<usize>>,
     /// One reference per client that the run must wait for, in addition to this one.
     required: Rc<()>,
 }
@@ -201,6 +205,16 @@ impl Workload {
     /// Every key that the ordinary clients have used.
     pub(super) fn keys(&self) -> BTreeSet<Bytes> {
         self.run.keys()
+    }
+
+    /// Releases the clients that wait for a restart to repeat a write.
+    pub(super) fn note_start(&self) {
+        self.run.starts.update(|starts| starts + 1);
+    }
+
+    /// The history indexes of the deletes that prefix deletions have committed since the last call.
+    pub(super) fn take_prefix_deletes(&self) -> Vec<usize> {
+        self.run.prefix_deletes.take()
     }
 
     /// Makes the ordinary clients pause this many times as long as usual.

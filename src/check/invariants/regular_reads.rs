@@ -14,8 +14,8 @@
 //! has superseded a value, directly or indirectly, later reads are no longer checked for that value, because
 //! a read that satisfies rule 1 for the successor also satisfies it for the value.
 //!
-//! Direct reads are checked like any other. With aimed faults, the simulator also checks this invariant on the disks,
-//! in `sim::world::parts::quorum_check`.
+//! Direct reads are checked like any other. With aimed faults, and after each prefix deletion, the simulator also checks
+//! this invariant on the disks, in `sim::world::parts::quorum_check`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

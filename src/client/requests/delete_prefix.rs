@@ -296,6 +296,7 @@ impl DeletePrefix {
     async fn delete_group(&self, group: Group, done: &mut PrefixDeletion) -> Result<(), DeletePrefixError> {
         let Group { keys, next, plain, plain_values, mut rest, leases } = group;
         let w = self.w.at_least_majority();
+        starling_core::planted!(PrefixDeletionWaitsForOneReplica => let w = Level::One);
         let writes =
             plain.chunks(BULK_KEYS).map(|entries| self.client.write_in_bulk(entries, w, self.time_left()));
         let written = self.client.batch(Vec::from_iter(writes)).await;

@@ -2,6 +2,7 @@
 //! the log positions in the engine's replies, which may be wrong.
 
 use bytes::Bytes;
+use starling_core::causality::Record;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
@@ -70,6 +71,12 @@ impl Disk {
     pub(crate) fn durable_record(&self, key: &Bytes) -> Option<StoredValue> {
         let change = self.journal.records.iter().find(|(lsn, of, _)| of == key && !self.is_synced(*lsn));
         change.and_then(|(.., before)| before.clone())
+    }
+
+    /// The record that the log entry at `lsn` has replaced. Known until the group after that entry's is synced.
+    pub(crate) fn replaced_at(&self, lsn: Lsn) -> Option<Record> {
+        let (_, key, before) = self.journal.records.iter().rfind(|(at, ..)| *at == lsn)?;
+        before.as_ref()?.open(key).ok()
     }
 
     pub(crate) fn lacks(&self, key: MetaKey) -> bool {

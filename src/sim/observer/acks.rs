@@ -27,6 +27,16 @@ impl Observer {
         self.key_names.get(*self.writes.get(&dot)?)
     }
 
+    /// Whether all writes in `context` have been durable on a host. True after a zombie, whose disk is not observed.
+    pub(crate) fn may_have_synced(&self, host: usize, key: &Bytes, context: &VersionVector) -> bool {
+        let (observed, key) = (&self.hosts[host], self.keys.get(key));
+        let newer =
+            observed.unsynced.iter().filter(|(lsn, of, _)| *lsn <= observed.synced && Some(of) == key);
+        let synced = key.and_then(|key| observed.ever_synced.get(key)).into_iter();
+        let synced = synced.chain(newer.map(|(.., summary)| &summary.context));
+        observed.has_had_a_zombie || context.iter().all(|dot| synced.clone().any(|held| held.covers(dot)))
+    }
+
     /// For each key, the writes that a host held as hints, and has since delivered and removed.
     pub(in super::super) fn delivered_hints(&self, host: usize) -> BTreeMap<Bytes, VersionVector> {
         let replicas = self.hosts[host].replicas.iter().filter(|(_, replica)| !replica.delivered.is_empty());

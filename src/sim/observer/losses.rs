@@ -68,6 +68,9 @@ impl Observer {
             replica.is_current = false;
         }
         for (lsn, key, summary) in observed.unsynced.drain(..) {
+            if lsn <= observed.synced {
+                observed.ever_synced.entry(key).or_default().join(&summary.context);
+            }
             let Some(replica) = observed.replicas.get_mut(&key) else { continue };
             if lsn <= observed.synced {
                 // The entry is durable. It is still in `unsynced` only because the observer saw the record

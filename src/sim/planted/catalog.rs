@@ -13,6 +13,7 @@ macro_rules! entries {
 mod features;
 mod maps;
 mod outages;
+mod outputs;
 mod ring_changes;
 mod shared_keys;
 #[cfg(test)]
@@ -519,9 +520,17 @@ entries! {
 
 /// Every bug that a search must find.
 pub fn all() -> impl Iterator<Item = &'static Entry> {
-    [ENTRIES, ring_changes::ENTRIES, features::ENTRIES, shared_keys::ENTRIES, maps::ENTRIES, outages::ENTRIES]
-        .into_iter()
-        .flatten()
+    [
+        ENTRIES,
+        ring_changes::ENTRIES,
+        features::ENTRIES,
+        shared_keys::ENTRIES,
+        maps::ENTRIES,
+        outages::ENTRIES,
+        outputs::ENTRIES,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 pub(super) fn entry(bug: Planted) -> &'static Entry {

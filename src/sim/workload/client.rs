@@ -139,6 +139,12 @@ impl SimClient {
         }
     }
 
+    /// Ends the operation with this index in the history.
+    pub(super) fn end(&self, index: usize, ending: Ending) {
+        let operation = &mut self.history().operations[index];
+        (operation.ended, operation.ending) = (self.now(), ending);
+    }
+
     pub(super) async fn sleep_until(&self, moment: Moment) {
         self.platform.sleep_until(moment).await;
         self.update_route();

@@ -56,8 +56,7 @@ pub(super) async fn run_replacing(mut sim: SimClient, profile: Profile) {
                 let read = ReadAnswer::from(reading.clone());
                 (reading, Seen::of(&read.values, read.deleted))
             });
-            end(
-                &sim,
+            sim.end(
                 index,
                 read.as_ref().map_or(Ending::Unavailable, |(_, seen)| Ending::Answered(seen.clone())),
             );
@@ -93,14 +92,9 @@ pub(super) async fn run_replacing(mut sim: SimClient, profile: Profile) {
                     }
                 }
             };
-            end(&sim, index, ending);
+            sim.end(index, ending);
         }
     }
-}
-
-fn end(sim: &SimClient, index: usize, ending: Ending) {
-    let operation = &mut sim.history().operations[index];
-    (operation.ended, operation.ending) = (sim.now(), ending);
 }
 
 fn draw_keys(SimClient { rng, run, .. }: &mut SimClient, batch: u64) -> BTreeSet<Bytes> {

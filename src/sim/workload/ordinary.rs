@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,6 +16,12 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Mutation, Outcome, ReadAnswer, Written};
 
 use super::{Profile, SimClient, crowded_slots};
+
+/// A prefix deletion excuses the loss of all earlier values of its keys, so it matches at most this many.
+const PREFIX_KEYS_MAX: usize = 12;
+
+/// How long the repetition of a write waits for a node to restart.
+const RESTART_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// An operation to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +38,7 @@ pub(super) enum Step {
     Set,
     /// A read-modify-write that the library runs.
     Update,
-    /// A delete of the prefix that only this key has.
+    /// A delete of all keys that start with this one.
     DeletePrefix,
     /// A put with an invalid context, which must be refused.
     PutWrong,
@@ -57,8 +64,8 @@ pub(super) struct Ordinary {
     pub(super) level: Option<Level>,
     /// The deadline of the current operation, if it must succeed.
     pub(super) must_succeed_by: Option<Moment>,
-    /// The history index of the operation in flight.
-    open: Option<usize>,
+    /// The history indexes of the operation in flight. A prefix deletion has one for each key.
+    open: Range<usize>,
 }
 
 /// Runs random operations throughout the safety phase.
@@ -82,7 +89,7 @@ pub(super) async fn run(sim: SimClient, profile: Profile) {
 
 impl Ordinary {
     pub(super) fn new(sim: SimClient, profile: Profile) -> Ordinary {
-        Ordinary { sim, profile, held: Contexts::default(), level: None, must_succeed_by: None, open: None }
+        Ordinary { sim, profile, held: Contexts::default(), level: None, must_succeed_by: None, open: 0..0 }
     }
 
     /// Chooses a key, and one or two operations on it.
@@ -90,8 +97,7 @@ impl Ordinary {
         let (Profile { keys, weights, .. }, rng) = (&self.profile, &mut self.sim.rng);
         // Draw an upper bound first, so that low-numbered keys are used more often.
         let bound = rng.below(u64::from(*keys)) + 1;
-        let name = |number| crowded_slots::name(number, self.profile.page_keys.is_some());
-        let key = name(rng.below(bound));
+        let key = crowded_slots::name(rng.below(bound), self.profile.page_keys.is_some());
         let (drawn, mut sum) = (rng.below(weights.iter().sum()), 0);
         let choice = weights.iter().position(|weight| {
             sum += weight;
@@ -100,12 +106,15 @@ impl Ordinary {
         let (knows, read) = (self.held.borrow().contains_key(&key), Step::Read(Level::Majority));
         // The history has no dots for an update's own reads, which the checks of lower levels would need.
         let is_variant = rng.chance(250);
-        let is_only_match =
-            || (0..u64::from(*keys)).map(name).filter(|other| other.starts_with(&key)).count() == 1;
         match choice {
             Some(1) if is_variant && self.profile.odd_level_per_mille == 0 => (key, Step::Update, None),
             Some(2) if is_variant => (key, Step::Set, None),
-            Some(5) if is_variant && is_only_match() => (key, Step::DeletePrefix, None),
+            Some(5) if is_variant => {
+                let shorter = rng.chance(300).then(|| key.slice(..key.len() - 1));
+                let is_narrow = |prefix: &Bytes| self.keys_with(prefix).len() <= PREFIX_KEYS_MAX;
+                let prefix = shorter.into_iter().chain([key.clone()]).find(is_narrow);
+                prefix.map_or((key, Step::Sweep, None), |prefix| (prefix, Step::DeletePrefix, None))
+            }
             Some(1) => (key, read, Some(Step::Put)),
             Some(2) => (key, Step::PutBlind, None),
             Some(3) if knows => (key, Step::Put, None),
@@ -115,6 +124,12 @@ impl Ordinary {
             Some(6) => (key, Step::PutWrong, None),
             _ => (key, read, None),
         }
+    }
+
+    /// The keys with this prefix that any ordinary client may use.
+    fn keys_with(&self, prefix: &Bytes) -> Vec<Bytes> {
+        let name = |number| crowded_slots::name(number, self.profile.page_keys.is_some());
+        (0..u64::from(self.profile.keys)).map(name).filter(|key| key.starts_with(prefix)).collect()
     }
 
     /// Runs an operation and records it. Returns whether the client can go on with the next.
@@ -233,7 +248,7 @@ impl Ordinary {
         };
         // `change` gets the result of `merge`, if that has run.
         let change = |value: Option<Bytes>| match value {
-            Some(merged) if this.borrow().open.is_some() => merged,
+            Some(merged) if !this.borrow().open.is_empty() => merged,
             value => round(value.as_slice()),
         };
         let result = if merges {
@@ -252,12 +267,20 @@ impl Ordinary {
         result.is_ok()
     }
 
-    async fn delete_prefix(&mut self, key: &Bytes) -> bool {
-        let (id, basis) = (self.next_write(), Basis::CurrentValues);
-        self.begin(key, Action::Write { id, deletes: true, basis, w: Level::Majority, sloppy: false });
-        let result = self.sim.client.delete_prefix(key).await;
+    /// Each key with the prefix gets a delete in the history, whether or not the deletion finds it.
+    async fn delete_prefix(&mut self, prefix: &Bytes) -> bool {
+        let first = self.sim.history().operations.len();
+        for key in self.keys_with(prefix) {
+            let (id, basis) = (self.next_write(), Basis::CurrentValues);
+            self.begin(&key, Action::Write { id, deletes: true, basis, w: Level::Majority, sloppy: false });
+        }
+        self.open.start = first;
+        let result = self.sim.client.delete_prefix(prefix).await;
+        if result.is_ok() && self.sim.run.real.is_none() {
+            self.sim.run.prefix_deletes.borrow_mut().extend(self.open.clone());
+        }
         self.end(match &result {
-            Ok(done) if done.deleted > 0 => Ending::Committed(None),
+            Ok(_) => Ending::Committed(None),
             Err(error) if error.deleted + error.unknown > 0 => Ending::Unknown,
             _ => Ending::NotApplied,
         });
@@ -280,7 +303,11 @@ impl Ordinary {
         let operation = OperationId { started: self.sim.client.node_time(), nonce: self.sim.rng.bits() };
         let put = put.idempotency_key(operation).attempts(1);
         let mut written = self.sim.send(key, put.clone(), w, sloppy).await;
-        for _ in (1..requests).take(if written.outcome == Outcome::Unknown { 3 } else { 0 }) {
+        for repeat in (1..requests).take(if written.outcome == Outcome::Unknown { 3 } else { 0 }) {
+            let per_mille = self.profile.late_repeats_per_mille;
+            if repeat == 1 && per_mille > 0 && self.draw_option(per_mille) {
+                self.await_restart().await;
+            }
             let again = self.sim.send(key, put.clone(), w, sloppy).await;
             if again.outcome == Outcome::Committed {
                 written = again;
@@ -288,6 +315,18 @@ impl Ordinary {
             }
         }
         written
+    }
+
+    /// Waits until a node has started, and has had some time to open its slots.
+    async fn await_restart(&mut self) {
+        let (starts, until) = (self.sim.run.starts.get(), self.sim.now() + RESTART_WAIT_MAX);
+        while self.sim.is_running() && self.sim.now() < until {
+            let has_restarted = self.sim.run.starts.get() > starts;
+            self.sim.pause(Duration::from_millis(500)).await;
+            if has_restarted {
+                return;
+            }
+        }
     }
 
     /// Whether a write was refused only because the seed chose very low limits. With low limits, the operation
@@ -358,17 +397,18 @@ impl Ordinary {
         let operations = &mut self.sim.history().operations;
         let must_succeed_by = self.must_succeed_by;
         operations.push(Operation { attempts: 0, must_succeed_by, ..self.sim.operation(key, action) });
-        *self.open.insert(operations.len() - 1)
+        self.open = operations.len() - 1..operations.len();
+        self.open.start
     }
 
     fn end(&mut self, ending: Ending) {
-        let mut history = self.sim.history();
-        let Some(operation) = self.open.take().and_then(|index| history.operations.get_mut(index)) else {
-            return;
-        };
-        let is_write = matches!(operation.action, Action::Write { .. });
-        operation.ending = if ending == Ending::Unknown && !is_write { Ending::Unavailable } else { ending };
-        (operation.ended, operation.attempts) = (self.sim.now(), self.sim.platform.take_requests());
+        let (mut history, attempts) = (self.sim.history(), self.sim.platform.take_requests());
+        for operation in history.operations.get_mut(std::mem::take(&mut self.open)).into_iter().flatten() {
+            let is_write = matches!(operation.action, Action::Write { .. });
+            operation.ending =
+                if ending == Ending::Unknown && !is_write { Ending::Unavailable } else { ending.clone() };
+            (operation.ended, operation.attempts) = (self.sim.now(), attempts);
+        }
     }
 
     /// A context that every node must refuse for this key, because it belongs to another key or has a flipped

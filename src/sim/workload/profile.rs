@@ -30,6 +30,8 @@ pub(crate) struct Profile {
     pub(crate) sloppy_per_mille: u32,
     /// The fraction of writes that have an idempotency key.
     pub(crate) keyed_per_mille: u32,
+    /// The fraction of their repetitions that wait for a node to restart.
+    pub(crate) late_repeats_per_mille: u32,
     /// Relative frequencies of: read, read-modify-write, blind put, put with an old context, delete, delete
     /// without a context, and put with an invalid context.
     pub(crate) weights: [u64; 7],
@@ -167,6 +169,7 @@ impl Profile {
             map_editors: rng.chance(FEATURE_PER_MILLE),
             keyed_per_mille: [0, 0, 100, 500][rng.index(4)],
             ends_with_sessions: rng.chance(SESSIONS_PER_MILLE),
+            late_repeats_per_mille: [0, 300][rng.index(2)],
             awaits_gc_rounds,
             ..self
         }

@@ -28,7 +28,7 @@ use super::parts::duplicates::Duplicates;
 use super::parts::messages::{self, Connections};
 use super::parts::meter::Meter;
 use super::parts::nemesis::{self, Nemesis};
-use super::parts::quorum_check::QuorumCheck;
+use super::parts::quorum_check::{self, QuorumCheck};
 use super::parts::recorder::Recorder;
 use super::parts::schedule_runner::{self, FAULT_SPAN_MAX, ScheduleRunner};
 use super::parts::{clock_faults, disk_io, processes};
@@ -143,6 +143,9 @@ impl World {
 
     pub(super) fn flush_clients(&mut self) {
         self.clients.flush(&mut self.cluster, &self.duplicates);
+        for index in self.clients.workload.take_prefix_deletes() {
+            quorum_check::check_write(&mut self.cluster, &self.clients.workload.history(), index);
+        }
     }
 
     /// Stops the clients, and injects no new faults from here on.
@@ -374,7 +377,10 @@ impl World {
             return;
         }
         match processes::start(&mut self.cluster, &mut self.backups, &mut self.disk_faults, index) {
-            Ok(outputs) => self.execute_outputs(index, outputs),
+            Ok(outputs) => {
+                self.clients.workload.note_start();
+                self.execute_outputs(index, outputs);
+            }
             Err(what) => self.cluster.report_malfunction(index, &what),
         }
     }
@@ -526,7 +532,7 @@ impl World {
         let mut outputs = std::mem::take(&mut self.outputs);
         process.node.handle(host.clock.now(queue.now()), input, &mut outputs);
         checkers.check_bounds(index, &process.node, admission, &outputs);
-        checkers.check_outputs(index, host, queue.now(), &outputs);
+        checkers.check_outputs(hosts, index, queue.now(), &outputs);
         self.backups.record_dependencies(hosts, index, cause, &outputs);
         self.execute_outputs(index, outputs);
         self.backups.check_detected(&mut self.cluster, index);

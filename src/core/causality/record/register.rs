@@ -247,6 +247,7 @@ impl Record {
     pub fn adds_nothing_to(&self, base: Option<Ballot>, next: &Record) -> bool {
         // Any state replaces plain values, but the first state would have included them.
         let has_first_values = base.is_none() && !(self.context().is_empty() && self.pins() == 0);
+        planted!(FirstFastBallotIgnoresValues if self != next => let has_first_values = false);
         self.accepted() <= base
             && !has_first_values
             && self.parts.open_sums().is_empty()

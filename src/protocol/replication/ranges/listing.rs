@@ -219,6 +219,7 @@ fn merge(pages: Vec<(NodeId, KeyPage)>, ask: &ListKeys, quorum_of: impl Fn(&[u8]
             break;
         }
         let has_quorum = quorum_of(key).is_possible(|replica| same.iter().any(|(.., from)| *from == replica));
+        planted!(ListingTrustsOneReport => let has_quorum = true);
         let first = if has_quorum { *first } else { KeyState::Mixed };
         let state = same.iter().fold(first, |state, (_, other, _)| state.and(*other));
         let state = if state == KeyState::Deleted && ask.includes_deleted { KeyState::Mixed } else { state };

@@ -97,6 +97,7 @@ impl WriteBack {
         env: &mut ReplicationEnv<'_>,
     ) -> Result<Step, Problem> {
         let (own, quorum) = (env.node.id, &mut self.round.quorum);
+        planted!(WriteBackCountedBeforeDurable if matches!(event, Event::Applied(Applied::Changed { .. })) => quorum.accept(own));
         match event {
             Event::Stored { from, entry, .. } if env.writes.dots.accepts_ack(self.newest, entry) => {
                 quorum.accept(from)

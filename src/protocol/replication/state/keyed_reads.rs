@@ -32,6 +32,7 @@ impl KeyedReads {
     /// Creates an empty table for a process that starts at `now`.
     #[must_use]
     pub fn new(now: Moment) -> KeyedReads {
+        planted!(RestartsForgetKeyedReads => let now = Moment::default());
         KeyedReads { readers: BTreeMap::new(), order: VecDeque::new(), complete_since: now }
     }
 

@@ -184,6 +184,16 @@ pub(in super::super) const YOUNG_REGISTERS: Profile = Profile {
     ..SWARM
 };
 
+/// A proposer has missed the plain write that another replica has.
+pub(in super::super) const FIRST_BALLOTS: Profile = Profile {
+    description: "3 nodes; registers, and all features on the same keys; messages delayed by up to 30 ms",
+    clients: |clients| {
+        (SHARED_KEYS.clients)(clients);
+        (clients.swappers, clients.lister) = (true, false);
+    },
+    ..SHARED_KEYS
+};
+
 pub(in super::super) const REGISTERS_ON_LOST_DISKS: Profile = Profile {
     description: "3 nodes; registers, each written by three clients; crashes, 30% of which lose the disk",
     client_count: Some(2),

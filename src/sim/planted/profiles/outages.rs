@@ -31,6 +31,25 @@ pub(in super::super) const KEYED_FAILOVERS: Profile = Profile {
     ..FAILOVERS
 };
 
+pub(in super::super) const KEYED_RESTARTS: Profile = Profile {
+    description: "3 nodes, 20 keys, writes with idempotency keys, some repeated after a restart; crashes",
+    faults: |swarm| *swarm = single_faults(&[FaultKind::Crash], 2_000, 1_000),
+    clients: |clients| {
+        (KEYED_FAILOVERS.clients)(clients);
+        clients.late_repeats_per_mille = 500;
+    },
+    ..FAILOVERS
+};
+
+pub(in super::super) const PREFIX_DELETIONS: Profile = Profile {
+    description: "3 nodes, 20 keys, many prefix deletions; partitions, messages delayed or lost",
+    clients: |clients| {
+        calm(clients);
+        clients.weights = [30, 30, 20, 0, 0, 20, 0];
+    },
+    ..FAILOVERS
+};
+
 /// Over a hundred writes pass before a client retries.
 pub(in super::super) const HOT_RETRIES: Profile = Profile {
     description: "3 nodes, one busy key, writes with idempotency keys; responses lost",

@@ -115,10 +115,13 @@ impl Checkers {
     }
 
     /// Checks the outputs of an input, before any of them is executed.
-    pub(crate) fn check_outputs(&mut self, index: usize, host: &Host, now: Moment, outputs: &[Output]) {
+    pub(crate) fn check_outputs(&mut self, hosts: &Hosts, index: usize, now: Moment, outputs: &[Output]) {
         let checks = self.outputs.entry(index).or_default();
-        self.violations
-            .extend(outputs.iter().filter_map(|output| checks.check(host, &self.observer, now, output)));
+        self.violations.extend(
+            outputs
+                .iter()
+                .filter_map(|output| checks.check((&hosts[index], hosts), &self.observer, now, output)),
+        );
     }
 
     /// A node reports that it has started.

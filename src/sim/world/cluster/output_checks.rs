@@ -14,7 +14,12 @@ use starling_protocol::{input::Input, node::Node};
 
 use crate::disk::Disk;
 use crate::host::Host;
+use crate::hosts::Hosts;
+use crate::invariants::decided_keys::DecidedKeys;
+use crate::invariants::durable_results::is_early_result;
 use crate::invariants::fast_ballots::{FastBallots, is_early_state};
+use crate::invariants::first_fast_ballots::FirstFastBallots;
+use crate::invariants::keyed_attempts::KeyedAttempts;
 use crate::invariants::{durable_outputs::*, preconditions::Preconditions, replica_replies::ReplicaReplies};
 use crate::observer::{Observer, Origin};
 use crate::trace::{key_of, key_of_request};
@@ -38,6 +43,11 @@ pub(crate) struct OutputChecks {
     preconditions: Preconditions,
     replies: ReplicaReplies,
     fast_ballots: FastBallots,
+    first_fast_ballots: FirstFastBallots,
+    keyed_attempts: KeyedAttempts,
+    decided_keys: DecidedKeys,
+    /// Whether the current input is the response of another coordinator, which this node only passes on.
+    is_relaying: bool,
     /// The node's digest of the ring before the current input.
     digest: Option<SlotDigest>,
 }
@@ -63,20 +73,24 @@ impl OutputChecks {
         self.preconditions.input(node, (now, clocks), input, replied);
         self.replies.input(node, disk, input);
         self.fast_ballots.input(input);
+        self.first_fast_ballots.input(disk, input);
+        self.keyed_attempts.input(node, clocks.monotonic, input);
+        self.decided_keys.input(node.id(), now, input);
+        self.is_relaying = matches!(input, Input::Peer { message: Forwarded { .. }, .. });
         self.digest = node.ring_view().map(RingView::digest);
     }
 
     /// Checks an output of the current input.
     pub(crate) fn check(
         &mut self,
-        host: &Host,
+        (host, hosts): (&Host, &Hosts),
         observer: &Observer,
         now: Moment,
         output: &Output,
     ) -> Option<Violation> {
         let (node, disk) = (host.node()?, &host.disk);
         let (mut is_early, mut key) = (is_early_start(node, disk, output), None);
-        let (mut unmet, mut response) = (None, None);
+        let (mut unmet, mut response, mut is_on_minority) = (None, None, false);
         match output {
             Output::Send { to, message } => {
                 let to = if let Destination::Node { id, .. } = to { Some(*id) } else { None };
@@ -98,19 +112,23 @@ impl OutputChecks {
                     .preconditions
                     .check_message(host, now, message)
                     .or(wrong_reply)
-                    .or(self.fast_ballots.check_message(message));
+                    .or(self.fast_ballots.check_message(message))
+                    .or(to.and_then(|to| self.first_fast_ballots.check_message(to, message)));
+                self.decided_keys.sent(message);
                 response =
                     asked.zip(if let Forwarded { answer, .. } = message { Some(answer) } else { None });
             }
             Output::Respond { session, id, answer } => {
                 response = self.requests.remove(&Origin::Client(*session, *id)).zip(Some(answer))
             }
-            Output::Disk { request, .. } => {
+            Output::Disk { ticket, request } => {
+                self.first_fast_ballots.disk_requested(*ticket, request);
                 unmet = self
                     .preconditions
                     .check_disk_request(host, now, request)
                     .or(self.replies.check_disk_request(request))
-                    .or(self.fast_ballots.check_disk_request(request));
+                    .or(self.fast_ballots.check_disk_request(request))
+                    .or(self.keyed_attempts.check_disk_request(host, now, request));
             }
             Output::Notice(_) => {}
         }
@@ -132,11 +150,23 @@ impl OutputChecks {
                     break;
                 }
             }
+            is_on_minority = !self.is_relaying && is_early_result(node, hosts, observer, ask, answer);
+            if let Input::Client { session, id, .. } = input {
+                unmet =
+                    unmet.or(self.decided_keys.check_answer(node, Origin::Client(session, id), ask, answer));
+            }
         }
         // If the input has changed the ring, the output may date from before that.
-        let unmet = unmet.filter(|_| self.digest == node.ring_view().map(RingView::digest));
-        let early = is_early.then_some((Invariant::DurableOutputs, "is ahead of its synced log"));
-        let (invariant, what) = early.or(unmet.map(|what| (Invariant::Preconditions, what)))?;
+        let has_same_ring = self.digest == node.ring_view().map(RingView::digest);
+        let (invariant, what) = if is_early {
+            (Invariant::DurableOutputs, "is ahead of its synced log")
+        } else if let Some(what) = unmet.filter(|_| has_same_ring) {
+            (Invariant::Preconditions, what)
+        } else if is_on_minority && has_same_ring {
+            (Invariant::DurableOutputs, "answers an atomic read before the result is durable on a majority")
+        } else {
+            return None;
+        };
         let evidence = format!("{} {what}: {output:?}", host.config.name);
         Some(Violation { invariant, key, span: Some((now, now)), evidence })
     }

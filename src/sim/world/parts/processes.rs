@@ -64,6 +64,7 @@ pub(crate) fn start(
     let (meta, rng) = cluster.planted.alter_start(index, meta, rng);
     let host = &mut cluster.hosts[index];
     let (config, now) = (host.config.clone(), host.clock.now(cluster.queue.now()));
+    host.started_monotonic = now.monotonic;
     let mut outputs = Vec::new();
     let node = match &known {
         Some(known) => Node::recover(config, known, now, rng, &mut outputs),
