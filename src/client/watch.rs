@@ -24,13 +24,14 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_lite::stream::{self, Stream, StreamExt};
+use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::changes::Checkpoint;
 use starling_core::wire::client::{Level, ListKeys, ReadAnswer};
 use thiserror::Error;
 
 use self::expiries::Expiries;
-use self::state::WatchState;
+use self::state::{Change, WatchState};
 use super::client::{Client, bytes_of};
 use super::error::ReadError;
 use super::results::reading::Reading;
@@ -69,6 +70,7 @@ pub struct Watch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
     /// The state of a key after a change. The reading has no values if the key was deleted or has expired.
+    /// After a fault, [`Reading::has_skipped`] says whether earlier states may be missing.
     Changed(Reading),
     /// A safe point to resume from. If you pass this cursor to [`Watch::after`], the new watch delivers every
     /// change that this watch had not delivered before this event.
@@ -109,8 +111,9 @@ impl FromStr for Cursor {
 impl Client {
     /// Watches the keys that start with `prefix`, from the moment the returned future resolves.
     ///
-    /// Changes are delivered at least once, and in causal order for each key, even while nodes fail, join or
-    /// leave. See `docs/applications/watches.md` for the limits.
+    /// Every committed state is delivered, in causal order for each key. If a fault makes that impossible, the key's
+    /// next event is [marked](Reading::has_skipped), or the watch is [reset](WatchEvent::Reset). See
+    /// `docs/applications/watches.md`.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -264,7 +267,7 @@ impl Watcher {
         let busy = now.since(*self.reading_since.get_or_insert(now));
         // A background listing must not delay the next poll. However, if no checkpoint is possible until the
         // pending reads finish, they may delay the poll by up to the maximum pause.
-        let busy_max = if self.state.checkpoint().is_some() { self.pause } else { PAUSE.1 };
+        let busy_max = if self.state.owes_reads() { PAUSE.1 } else { self.pause };
         let may_read = busy <= busy_max && !self.is_poll_failing;
         match listing {
             _ if has_unread && may_read => self.read().await,
@@ -282,8 +285,9 @@ impl Watcher {
         let began = self.client.cluster.now();
         let polled = self.client.poll_changes(self.state.poll()).await;
         self.is_poll_failing = polled.is_err();
-        let ((page, coordinator), now) = (polled?, self.client.cluster.now());
+        let ((mut page, coordinator), now) = (polled?, self.client.cluster.now());
         self.polled_at = began;
+        page.is_reset |= self.state.must_reset();
         let changed =
             page.changes.iter().map(|change| &change.key).chain(&page.undecided).chain(&page.collected);
         self.group.reads.forget(changed, now);
@@ -296,9 +300,7 @@ impl Watcher {
             self.started_at = now;
             self.events.push_back(WatchEvent::Reset);
         }
-        for (key, state) in self.state.on_page(page) {
-            self.events.push_back(WatchEvent::Changed(Reading::new(key, state, coordinator)));
-        }
+        self.events.extend(self.state.on_page(page).into_iter().map(|change| event_of(change, coordinator)));
         Ok(())
     }
 
@@ -335,10 +337,17 @@ impl Watcher {
             let Ok(reading) = reading.map_err(|error| result = Err(error)) else { continue };
             let bytes: usize = reading.values().iter().map(Bytes::len).sum();
             self.read_batch = self.read_batch.min(1 + READ_BATCH.1 / (1 + bytes));
-            if self.state.on_read(reading.key(), &ReadAnswer::from(reading.clone())) {
-                self.events.push_back(WatchEvent::Changed(reading));
-            }
+            let (key, coordinator) = (reading.key().clone(), reading.coordinator());
+            let change = self.state.on_read(key, ReadAnswer::from(reading));
+            self.events.extend(change.map(|change| event_of(change, coordinator)));
+        }
+        if self.state.has_new_held_reads() {
+            self.pause = self.pause.min(PAUSE.0);
         }
         result
     }
+}
+
+fn event_of(Change { key, state, has_skipped }: Change, coordinator: NodeId) -> WatchEvent {
+    WatchEvent::Changed(Reading::new(key, state, coordinator).with_skipped(has_skipped))
 }

@@ -33,6 +33,9 @@ pub struct ReadingJson {
     expires_at_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fields: Option<Vec<FieldJson>>,
+    /// Only in a watch's events.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    skipped: bool,
 }
 
 impl ReadingJson {
@@ -48,6 +51,7 @@ impl ReadingJson {
             version: reading.version().map(|version| version.to_string()),
             expires_at_ms: expires_at_ms(reading),
             fields: reading.is_map().then(|| FieldJson::list(&reading.items(), base64)).flatten(),
+            skipped: reading.has_skipped(),
         }
     }
 }

@@ -386,8 +386,9 @@ impl Clients {
 
     /// Formats a page of watch changes in the syntax of `expect changes`.
     fn changes(&self, page: &ChangePage) -> Vec<String> {
-        let changed = page.changes.iter().map(|KeyChange { key, state, .. }| {
-            format!("{}={}", self.name_of_key(key), Vec::from_iter(values_of(&state.values)).join("+"))
+        let changed = page.changes.iter().flat_map(|KeyChange { key, state, has_skipped, .. }| {
+            let (key, values) = (self.name_of_key(key), Vec::from_iter(values_of(&state.values)).join("+"));
+            has_skipped.then(|| format!("{key}=...")).into_iter().chain([format!("{key}={values}")])
         });
         let to_read =
             page.undecided.iter().chain(page.collected.iter().filter(|key| !page.undecided.contains(key)));

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::{BufMut, Bytes, BytesMut};
 use starling_core::causality::Record;
 use starling_core::codec;
-use starling_core::id::Lsn;
+use starling_core::consensus::Ballot;
+use starling_core::id::{Actor, Lsn};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::stored_value::StoredValue;
@@ -19,6 +20,9 @@ pub const HISTORY_BYTES: u64 = 32 << 20;
 
 /// A page stops after this many bytes of keys and records.
 const PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// How many of a register's changes after a page are searched for votes.
+const VOTES_AHEAD_MAX: usize = 8;
 
 /// Changes are copied back to back into chunks of this size. If the history kept the records' own allocations
 /// instead, that memory would be freed only after it had left the CPU cache, and every later allocation would
@@ -65,6 +69,12 @@ impl LoggedChange {
         old.unwrap_or_default()
     }
 
+    /// The encoded size of the old record.
+    fn old_bytes(&self) -> usize {
+        let large = self.large.as_ref().and_then(|large| large.old.as_ref());
+        large.map_or((self.old_end - self.key_end) as usize, |old| old.encoded_len() as usize)
+    }
+
     /// Whether the old record had an expiring value, or is unknown.
     fn may_have_expired(&self) -> bool {
         let old = self.old_record();
@@ -84,6 +94,30 @@ impl LoggedChange {
     /// Approximate memory in bytes, allowing for the queue being half empty.
     fn memory(&self) -> u64 {
         (self.bytes.len() + self.large.as_ref().map_or(0, |large| large.bytes) + 2 * CHANGE_BYTES) as u64
+    }
+}
+
+/// The changes to one key after a page, up to the key's next removal.
+#[derive(Debug, Default)]
+pub(super) struct LaterChanges<'a> {
+    first: Vec<&'a LoggedChange>,
+    last: Option<&'a LoggedChange>,
+    is_removed: bool,
+}
+
+impl LaterChanges<'_> {
+    pub(super) fn latest(&self) -> Option<StoredValue> {
+        self.last?.new_value()
+    }
+
+    /// The ballots that the first few changes vote for.
+    pub(super) fn votes(&self) -> Vec<Ballot> {
+        let open = |change: &LoggedChange| change.new_value()?.open(change.key()).ok();
+        if self.last.and_then(open).is_none_or(|last| last.promised().is_none()) {
+            return Vec::new();
+        }
+        let records = self.first.iter().copied().filter_map(open);
+        records.filter(Record::is_settled).filter_map(|record| record.accepted()).collect()
     }
 }
 
@@ -212,7 +246,7 @@ impl ChangeHistory {
         let known = after.filter(|after| (self.floor..=synced).contains(after));
         let (after, has_gap) = (known.unwrap_or(synced), known.is_none());
         let (changes, collected) = (Vec::new(), Vec::new());
-        // The node fills in `is_steady`, because the storage engine knows nothing of slot recovery or rings.
+        // The node fills in `is_steady` and `actor`, which the storage engine does not know.
         let mut page = HistoryPage {
             after,
             has_gap,
@@ -221,6 +255,7 @@ impl ChangeHistory {
             through: synced,
             end: synced,
             is_steady: false,
+            actor: Actor(0),
         };
         let mut bytes = 0;
         let durable = self.after(after).take_while(|change| change.lsn <= synced);
@@ -228,7 +263,8 @@ impl ChangeHistory {
             let key = || Bytes::copy_from_slice(change.key());
             match change.new_value() {
                 Some(new) => {
-                    bytes += new.as_bytes().len();
+                    // The poll goes on to fetch the old record.
+                    bytes += new.as_bytes().len().max(change.old_bytes());
                     page.changes.push((change.lsn, key(), new));
                 }
                 None if change.may_have_expired() => page.collected.push(key()),
@@ -258,6 +294,27 @@ impl ChangeHistory {
             }
         }
         (position >= self.floor).then_some(replaced)
+    }
+
+    /// Finds the changes to each of `keys` after `position`, up to `synced`.
+    pub(super) fn later_changes<'a>(
+        &'a self,
+        position: Lsn,
+        synced: Lsn,
+        keys: &'a [Bytes],
+    ) -> BTreeMap<&'a [u8], LaterChanges<'a>> {
+        let slots: SlotSet = keys.iter().map(|key| Slot::of_key(key)).collect();
+        let mut found = BTreeMap::from_iter(keys.iter().map(|key| (&key[..], LaterChanges::default())));
+        let durable = self.after(position).take_while(|change| change.lsn <= synced);
+        for change in durable.filter(|change| slots.contains(change.slot)) {
+            let Some(later) = found.get_mut(change.key()) else { continue };
+            later.is_removed |= change.new_value().is_none();
+            if !later.is_removed {
+                later.first.extend((later.first.len() < VOTES_AHEAD_MAX).then_some(change));
+                later.last = Some(change);
+            }
+        }
+        found
     }
 }
 
@@ -303,6 +360,27 @@ mod tests {
             assert_eq!(&replaced[&key[..]], record);
         }
         assert_eq!(history.bytes / LARGE_BYTES as u64, 3, "two new values and one old record are large");
+    }
+
+    #[test]
+    fn later_changes_end_at_a_removal_and_at_the_last_sync() {
+        let (keys, mut history) = ([Bytes::from("k")], ChangeHistory::default());
+        let key = &keys[0];
+        let ballot = |round| Ballot { round, actor: Actor(1) };
+        let vote = |round| Record::default().next_state(ballot(round), None, Default::default()).0;
+        let promise = vote(2).merged(&Record::promise(ballot(3), Default::default()));
+        let values = [Some(vote(1)), Some(vote(2)), Some(promise), None, Some(vote(5))]
+            .map(|record| Some(StoredValue::encode(key, &record?)));
+        for (lsn, value) in (1..).zip(&values) {
+            history.push(Lsn(lsn), Slot::of_key(key), key, None, value.as_ref().map(Encoded::of));
+        }
+        let later = |position, synced| {
+            let later = &history.later_changes(Lsn(position), Lsn(synced), &keys)[&key[..]];
+            (later.latest(), later.votes())
+        };
+        assert_eq!(later(0, 1), (values[0].clone(), vec![ballot(1)]));
+        assert_eq!(later(1, 5), (values[2].clone(), vec![ballot(2)]));
+        assert_eq!(later(5, 5), (None, Vec::new()));
     }
 
     #[test]

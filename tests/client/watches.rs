@@ -12,9 +12,25 @@ fn watch_polls_again_before_it_reads_for_a_caller_that_has_paused() {
     let cluster = Cluster::start(1, |_, frame| {
         let Request::PollChanges(_) = frame.request else { return Reaction::Answer(value("v")) };
         let (cluster, ring, logs) = (ClusterId(1), RingVersion::FIRST, Default::default());
-        let cursor = WatchCursor { cluster, ring, caught_up_at: NODE_TIME, logs, most_replicas: None };
+        let cursor = WatchCursor {
+            cluster,
+            ring,
+            caught_up_at: NODE_TIME,
+            logs,
+            most_replicas: None,
+            undecided_through: None,
+        };
         let (changes, undecided, collected) = (Vec::new(), vec!["k".into()], Vec::new());
-        let page = ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more: false };
+        let page = ChangePage {
+            changes,
+            undecided,
+            collected,
+            pending: None,
+            has_gaps: false,
+            cursor,
+            is_reset: false,
+            has_more: false,
+        };
         Reaction::Answer(Answer::Changes(page))
     });
     let client = block_on(Client::connect(cluster.options())).unwrap();

@@ -19,12 +19,14 @@ use crate::requests::session::Session;
 /// Watch keys for changes
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Prints every change at least once, until Ctrl-C. Changes to the same key arrive in causal order, and a key \
-that expires is printed as deleted. The watch keeps running while nodes fail, join or leave.
+Prints every committed state of each key, in causal order, until Ctrl-C. A key that expires is printed as \
+deleted. The watch keeps running while nodes fail, join or leave. If that may have cost it some states of a \
+key, it says so on standard error before the key's next line, or with \"skipped\":true in --json.
 
 With --json the output includes cursors, which you can pass to --after to resume. --cursor-file saves the \
-cursor and resumes automatically. If the watch has fallen so far behind that the nodes no longer have the \
-changes it missed, it reports a reset and then prints every existing key.
+cursor and resumes automatically. A resumed watch may repeat the last few changes. If the watch has \
+fallen so far behind that the nodes no longer have the changes it missed, it reports a reset and then \
+prints every existing key.
 
 Examples:
   starling watch user: --lab ./lab
@@ -86,7 +88,13 @@ impl WatchArgs {
     fn show(&self, event: &WatchEvent) -> CommandResult {
         match event {
             _ if self.shown.json => output::line(&to_line(&EventJson::of(event, self.shown.base64))),
-            WatchEvent::Changed(reading) => output::line(&line(reading, self.shown.base64)),
+            WatchEvent::Changed(reading) => {
+                if reading.has_skipped() {
+                    let key = text::shown(reading.key(), self.shown.base64);
+                    eprintln!("skipped: some states of {key} may be missing before the next one");
+                }
+                output::line(&line(reading, self.shown.base64));
+            }
             WatchEvent::Reset => eprintln!("reset: all existing keys follow"),
             WatchEvent::Checkpoint(_) => {}
         }

@@ -29,6 +29,7 @@ pub struct Reading {
     others_expire: Vec<Option<WallTime>>,
     is_lease: bool,
     fields: Vec<FieldTag>,
+    has_skipped: bool,
 }
 
 /// A key has several concurrent values where one was expected. The field is the number of values.
@@ -50,7 +51,19 @@ impl Reading {
             others_expire: answer.others_expire,
             is_lease: answer.is_lease,
             fields: answer.fields,
+            has_skipped: false,
         }
+    }
+
+    pub(crate) fn with_skipped(self, has_skipped: bool) -> Reading {
+        Reading { has_skipped, ..self }
+    }
+
+    /// Returns whether a [watch](crate::Client::watch) may have skipped states of the key before this one, because of
+    /// a fault. Always `false` for the result of a get.
+    #[must_use]
+    pub fn has_skipped(&self) -> bool {
+        self.has_skipped
     }
 
     /// Returns the key that was read.

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_lite::future::{self, FutureExt, block_on};
 
 use super::expiries::Expiries;
-use super::state::WatchState;
+use super::filter::KEYS_MIN;
+use super::state::{UNREAD_KEYS_MAX, WatchState};
 use crate::lock::lock;
 use crate::results::reading::Reading;
 use crate::watch_group::Groups;
@@ -54,9 +55,25 @@ fn expiring(state: ReadAnswer, at: u64) -> ReadAnswer {
 
 fn page(now: u64) -> ChangePage {
     let (cluster, ring, logs) = (ClusterId(1), RingVersion::FIRST, Default::default());
-    let cursor = WatchCursor { cluster, ring, caught_up_at: WallTime(now), logs, most_replicas: None };
+    let cursor = WatchCursor {
+        cluster,
+        ring,
+        caught_up_at: WallTime(now),
+        logs,
+        most_replicas: None,
+        undecided_through: None,
+    };
     let (changes, undecided, collected) = Default::default();
-    ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more: false }
+    ChangePage {
+        changes,
+        undecided,
+        collected,
+        pending: Some(Vec::new()),
+        has_gaps: false,
+        cursor,
+        is_reset: false,
+        has_more: false,
+    }
 }
 
 fn member(groups: &Groups, after: Option<Checkpoint>) -> WatchState {
@@ -69,7 +86,22 @@ fn watch() -> WatchState {
 
 /// Whether a logged state is delivered.
 fn log(watch: &mut WatchState, state: ReadAnswer, lineage: Option<Lineage>) -> bool {
-    !watch.on_page(ChangePage { changes: vec![KeyChange { key: KEY, state, lineage }], ..page(0) }).is_empty()
+    !marks(watch, vec![KeyChange { state, lineage, ..change(&[], &[]) }]).is_empty()
+}
+
+fn change(values: &[u64], context: &[u64]) -> KeyChange {
+    let (state, lineage) = (state(values, context), Some(Lineage::Plain(dots(values))));
+    KeyChange { key: KEY, state, lineage, has_skipped: false, may_repeat: false }
+}
+
+/// For each change that a page delivers, whether it is marked.
+fn marks(watch: &mut WatchState, changes: Vec<KeyChange>) -> Vec<bool> {
+    watch.on_page(ChangePage { changes, ..page(0) }).iter().map(|change| change.has_skipped).collect()
+}
+
+/// Whether a read is delivered, at once or after the next poll.
+fn deliver(watch: &mut WatchState, key: &Bytes, state: &ReadAnswer) -> bool {
+    watch.on_read(key.clone(), state.clone()).is_some() || !watch.on_page(page(0)).is_empty()
 }
 
 fn plain(watch: &mut WatchState, values: &[u64], context: &[u64]) -> bool {
@@ -83,7 +115,7 @@ fn register(watch: &mut WatchState, version: u64, context: &[u64]) -> bool {
 /// Whether the read of an undecided key is delivered.
 fn read(watch: &mut WatchState, state: ReadAnswer) -> bool {
     watch.on_page(ChangePage { undecided: vec![KEY], ..page(0) });
-    watch.on_read(&KEY, &state)
+    watch.on_read(KEY, state).inspect(|change| assert!(change.has_skipped)).is_some()
 }
 
 fn reads(watch: &WatchState) -> bool {
@@ -120,13 +152,16 @@ fn order_survives_compaction_and_tombstone_gc() {
     assert!(log(watch, state(&[], &[33, 44]), Some(Lineage::Plain(dots(&[44])))));
     assert!(plain(watch, &[55], &[55]), "written again after its tombstone was removed");
     assert!(read(watch, state(&[], &[])));
-    assert!(!plain(watch, &[65], &[65]) && reads(watch), "may be older than the read");
+    let repeated = KeyChange { may_repeat: true, ..change(&[65], &[65]) };
+    assert!(marks(watch, vec![repeated]).is_empty() && reads(watch), "may be older than the read");
+    assert!(plain(watch, &[65], &[65]));
 }
 
 #[test]
 fn read_with_a_compacted_context_corrects_the_values() {
     let watch = &mut watch();
     assert!(plain(watch, &[33], &[11, 22, 33]));
+    assert!(read(watch, state(&[33], &[33])), "GC may have removed the traces of other states");
     assert!(!read(watch, state(&[33], &[33])));
     assert!(read(watch, state(&[22, 33], &[22, 33])));
 }
@@ -150,16 +185,77 @@ fn checkpoints_carry_undecided_keys_while_the_watch_is_behind() {
     let mut resumed = member(&Groups::default(), Some(watch.checkpoint().unwrap()));
     resumed.on_page(page(0));
     assert!(resumed.checkpoint().is_none() && reads(&resumed));
-    assert!(resumed.on_read(&KEY, &state(&[11], &[11])));
+    assert!(deliver(&mut resumed, &KEY, &state(&[11], &[11])));
     assert!(resumed.checkpoint().unwrap().undecided.is_empty());
 
     let undecided = (0..1_000).map(|number| number.to_string().into()).collect();
     watch.on_page(ChangePage { undecided, has_more: true, ..page(0) });
-    while watch.checkpoint().is_none() {
-        let key = watch.unread().next().unwrap().clone();
-        watch.on_read(&key, &state(&[11], &[11]));
+    assert!(watch.checkpoint().is_none() && !reads(&watch), "a read would be far ahead of the logs");
+    watch.on_page(page(0));
+    assert!(reads(&watch));
+}
+
+#[test]
+fn watch_that_never_gets_to_read_its_undecided_keys_starts_again() {
+    let mut watch = watch();
+    let undecided = (0..UNREAD_KEYS_MAX).map(|number| number.to_string().into()).collect();
+    watch.on_page(ChangePage { undecided, has_more: true, ..page(0) });
+    assert!(watch.must_reset() && watch.poll().cursor.is_none());
+}
+
+#[test]
+fn next_event_after_a_skip_is_marked() {
+    let watch = &mut watch();
+    let skip = KeyChange { has_skipped: true, ..change(&[31], &[31]) };
+    assert_eq!(marks(watch, vec![change(&[11], &[11]), skip, change(&[41], &[41])]), [false, true, false]);
+    let unordered = change(&[42], &[31, 42]);
+    assert_eq!(marks(watch, vec![unordered, change(&[52], &[41, 52])]), [true]);
+    assert!(!reads(watch), "the later state has settled the order");
+    watch.on_page(ChangePage { undecided: vec![KEY], has_more: true, ..page(0) });
+    assert_eq!(marks(watch, vec![change(&[62], &[41, 62])]), [true], "the logs were faster than the read");
+}
+
+#[test]
+fn read_for_an_expiry_does_not_overtake_the_logs() {
+    let watch = &mut watch();
+    assert!(log(watch, expiring(state(&[11], &[11]), 100), None));
+    watch.on_page(page(100));
+    assert!(watch.on_read(KEY, state(&[31], &[31])).is_none());
+    for pending in [None, Some(vec![KEY])] {
+        assert!(watch.on_page(ChangePage { pending, ..page(0) }).is_empty() && watch.checkpoint().is_none());
     }
-    assert!(watch.checkpoint().unwrap().to_bytes().len() < 2_200);
+    assert_eq!(marks(watch, vec![change(&[21], &[21])]), [false]);
+    assert_eq!(marks(watch, vec![change(&[31], &[31])]), [false]);
+    assert!(watch.checkpoint().is_some());
+}
+
+#[test]
+fn existing_key_is_reported_once_the_logs_have_nothing_for_it() {
+    for has_gaps in [false, true] {
+        let watch = &mut watch();
+        watch.on_page(ChangePage { is_reset: true, ..page(0) });
+        watch.on_listed(ListedKeys { keys: vec![KEY], undecided: Vec::new(), through: None });
+        assert!(watch.on_read(KEY, state(&[11], &[11])).is_none() && watch.checkpoint().is_none());
+        let changes = watch.on_page(ChangePage { has_gaps, ..page(0) });
+        assert!(matches!(&changes[..], [change] if change.has_skipped == has_gaps));
+        assert!(watch.checkpoint().is_some());
+    }
+}
+
+#[test]
+fn forgotten_key_does_not_go_backwards() {
+    let watch = &mut watch();
+    let of = |key: String, change| KeyChange { key: key.into(), ..change };
+    assert!(read(watch, state(&[31], &[31])));
+    let other = change(&[51], &[51]);
+    for round in 0..2 {
+        let others = (0..KEYS_MIN).map(|number| of(format!("{round}/{number}"), other.clone()));
+        assert_eq!(marks(watch, others.collect()).len(), KEYS_MIN);
+    }
+    assert!(!plain(watch, &[21], &[21]) && reads(watch), "the read was ahead of the logs");
+    let repeated = KeyChange { may_repeat: true, ..change(&[41], &[41]) };
+    assert!(marks(watch, vec![of("0/0".into(), repeated)]).is_empty());
+    assert_eq!(marks(watch, vec![of("new".into(), change(&[41], &[41]))]), [false]);
 }
 
 #[test]
@@ -169,11 +265,12 @@ fn expiry_is_reported_once_although_clocks_differ() {
     watch.on_page(page(99));
     assert!(!reads(watch));
     watch.on_page(page(100));
-    assert!(reads(watch) && !watch.on_read(&KEY, &value()));
+    assert!(reads(watch) && !deliver(watch, &KEY, &value()));
     watch.on_page(page(101));
-    assert!(reads(watch) && watch.on_read(&KEY, &state(&[], &[21])), "the context has shrunk meanwhile");
+    assert!(reads(watch) && deliver(watch, &KEY, &state(&[], &[21])), "the context has shrunk meanwhile");
     assert!(!log(watch, expiring(state(&[21], &[21]), 100), None));
-    assert!(!read(watch, state(&[], &[])));
+    watch.on_page(ChangePage { collected: vec![KEY], ..page(0) });
+    assert!(!reads(watch));
 }
 
 #[test]
@@ -183,13 +280,13 @@ fn only_a_resumed_watch_reports_keys_that_expired_before_it_started() {
     for (mut watch, is_resumed) in [(member(&Groups::default(), first.checkpoint()), true), (watch(), false)]
     {
         watch.on_page(ChangePage { collected: vec!["gone".into()], ..page(0) });
-        assert_eq!(reads(&watch) && watch.on_read(&"gone".into(), &state(&[], &[])), is_resumed);
+        assert_eq!(reads(&watch) && deliver(&mut watch, &"gone".into(), &state(&[], &[])), is_resumed);
         assert!(watch.listing().is_some());
         watch.on_listed(ListedKeys { keys: vec![KEY, "later".into()], undecided: vec![0, 1], through: None });
-        assert_eq!(watch.on_read(&KEY, &state(&[], &[11])), is_resumed);
-        assert!(!watch.on_read(&"later".into(), &expiring(state(&[11], &[11]), 100)));
+        assert_eq!(deliver(&mut watch, &KEY, &state(&[], &[11])), is_resumed);
+        assert!(!deliver(&mut watch, &"later".into(), &expiring(state(&[11], &[11]), 100)));
         watch.on_page(page(100));
-        assert!(reads(&watch) && watch.on_read(&"later".into(), &state(&[], &[11])));
+        assert!(reads(&watch) && deliver(&mut watch, &"later".into(), &state(&[], &[11])));
     }
 }
 
@@ -201,7 +298,7 @@ fn resumed_watch_reports_a_map_that_may_have_lost_a_field() {
     watch.on_page(page(0));
     watch.on_listed(ListedKeys { keys: vec![KEY], undecided: vec![0], through: None });
     let fields = vec![starling_core::causality::FieldTag { dot: dot(11), name_len: 1 }];
-    assert!(watch.on_read(&KEY, &ReadAnswer { fields, ..expiring(state(&[11], &[11, 22]), 100) }));
+    assert!(deliver(&mut watch, &KEY, &ReadAnswer { fields, ..expiring(state(&[11], &[11, 22]), 100) }));
 }
 
 #[test]
@@ -209,7 +306,7 @@ fn counter_does_not_return_to_its_total_from_before_an_expiry() {
     let (watch, total) = (&mut watch(), || expiring(state(&[11], &[11, 22]), 100));
     assert!(log(watch, total(), None));
     watch.on_page(page(100));
-    assert!(reads(watch) && watch.on_read(&KEY, &state(&[22], &[11, 22])));
+    assert!(reads(watch) && deliver(watch, &KEY, &state(&[22], &[11, 22])));
     assert!(!read(watch, total()), "from a node whose clock is behind");
 }
 
@@ -261,7 +358,7 @@ fn scan_adopts_timers_only_from_a_watch_that_has_caught_up_since_it_started() {
     assert!(!must_read(&mut new) && must_read(&mut resumed));
     drop(first);
     new.on_page(page(100));
-    assert!(reads(&new) && new.on_read(&KEY, &state(&[], &[11])));
+    assert!(reads(&new) && deliver(&mut new, &KEY, &state(&[], &[11])));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! ```text
 //! client ──PollChanges { cursor }──▶ node      any node; it keeps no state between polls
 //! node   ──Ask { Changes }─────────▶ members   what have you logged after the cursor?
-//! node   ──Ask { Snapshot }────────▶ replicas  what were the records of these keys at the cursor?
+//! node   ──Ask { Snapshot }────────▶ replicas  what did these keys hold at the cursor, and afterwards?
 //! client ◀─ChangePage { cursor }──── node
 //! ```
 
@@ -35,11 +35,16 @@ pub struct PollChanges {
 pub struct ChangePage {
     /// Changes to the same key are in causal order.
     pub changes: Vec<KeyChange>,
-    /// Keys that may have changed in ways that this page does not show. The client reads them before it
-    /// continues.
+    /// Keys that may have changed in ways that this page does not show. The client reads them, and marks the
+    /// result as having skipped states.
     pub undecided: Vec<Bytes>,
     /// Keys whose records were garbage-collected, and may have held a value that expired.
     pub collected: Vec<Bytes>,
+    /// The keys whose changes are left for a later page. Any other key is up to date as of the start of the poll.
+    /// `None` if the poll has not seen the ends of enough logs to tell.
+    pub pending: Option<Vec<Bytes>>,
+    /// Whether `pending` relies on logs with gaps, and so may be incomplete.
+    pub has_gaps: bool,
     /// The cursor for the next poll.
     pub cursor: WatchCursor,
     /// Whether changes after the client's cursor are no longer available. If so, the new cursor starts from
@@ -57,6 +62,10 @@ pub struct KeyChange {
     pub state: ReadAnswer,
     /// `None` if the record has no siblings.
     pub lineage: Option<Lineage>,
+    /// Whether committed states may be missing between the key's previous change and this one.
+    pub has_skipped: bool,
+    /// Whether an earlier page may have had this state or a later one.
+    pub may_repeat: bool,
 }
 
 /// Lets a client order the states of a key even if their contexts have shrunk.
@@ -95,6 +104,9 @@ pub struct WatchCursor {
     pub logs: BTreeMap<NodeId, LogCursor>,
     /// The peak replica count that the watch has seen, if it is above three.
     pub most_replicas: Option<u8>,
+    /// The timestamp of the newest write that the cursor has passed while its key was undecided. The cursor has
+    /// passed later writes only by reporting them.
+    pub undecided_through: Option<Timestamp>,
 }
 
 /// A watch's position in one member's log.
@@ -127,16 +139,23 @@ const WITH_KEYS: u8 = 2;
 /// The first byte of a stored checkpoint whose cursor has `most_replicas`.
 const WITH_REPLICAS: u8 = 3;
 
+/// The first byte of a stored checkpoint whose cursor has `undecided_through`.
+const WITH_TIMESTAMP: u8 = 4;
+
 impl Checkpoint {
     /// Encodes the checkpoint for storage: a format byte, the fields and a checksum.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let WatchCursor { cluster, ring, caught_up_at, logs, most_replicas } = &self.cursor;
+        let WatchCursor { cluster, ring, caught_up_at, logs, most_replicas, undecided_through } =
+            &self.cursor;
         let positions = (cluster, ring, caught_up_at, logs);
-        let mut bytes = match (&self.undecided[..], most_replicas) {
-            ([], None) => codec::encode(&(CURSOR_ONLY, positions)),
-            (keys, None) => codec::encode(&(WITH_KEYS, positions, keys)),
-            (keys, Some(_)) => codec::encode(&(WITH_REPLICAS, positions, keys, most_replicas)),
+        let mut bytes = match (&self.undecided[..], most_replicas, undecided_through) {
+            ([], None, None) => codec::encode(&(CURSOR_ONLY, positions)),
+            (keys, None, None) => codec::encode(&(WITH_KEYS, positions, keys)),
+            (keys, Some(_), None) => codec::encode(&(WITH_REPLICAS, positions, keys, most_replicas)),
+            (keys, _, Some(_)) => {
+                codec::encode(&(WITH_TIMESTAMP, positions, keys, most_replicas, undecided_through))
+            }
         };
         bytes.extend(checksum(&bytes));
         bytes
@@ -146,17 +165,22 @@ impl Checkpoint {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Checkpoint> {
         let (body, _) = bytes.split_last_chunk().filter(|(body, sum)| checksum(body) == **sum)?;
-        let ((cluster, ring, caught_up_at, logs), undecided, most_replicas) = match body.split_first()? {
-            (&CURSOR_ONLY, fields) => (codec::decode(fields).ok()?, Vec::new(), None),
-            (&WITH_KEYS, fields) => {
-                let (positions, keys) = codec::decode(fields).ok()?;
-                (positions, keys, None)
-            }
-            (&WITH_REPLICAS, fields) => codec::decode(fields).ok()?,
-            _ => return None,
-        };
+        let ((cluster, ring, caught_up_at, logs), undecided, most_replicas, undecided_through) =
+            match body.split_first()? {
+                (&CURSOR_ONLY, fields) => (codec::decode(fields).ok()?, Vec::new(), None, None),
+                (&WITH_KEYS, fields) => {
+                    let (positions, keys) = codec::decode(fields).ok()?;
+                    (positions, keys, None, None)
+                }
+                (&WITH_REPLICAS, fields) => {
+                    let (positions, keys, most_replicas) = codec::decode(fields).ok()?;
+                    (positions, keys, most_replicas, None)
+                }
+                (&WITH_TIMESTAMP, fields) => codec::decode(fields).ok()?,
+                _ => return None,
+            };
         Some(Checkpoint {
-            cursor: WatchCursor { cluster, ring, caught_up_at, logs, most_replicas },
+            cursor: WatchCursor { cluster, ring, caught_up_at, logs, most_replicas, undecided_through },
             undecided,
         })
     }
@@ -193,13 +217,14 @@ mod tests {
     /// One checkpoint in each format, with its stored form.
     fn samples() -> Vec<(Checkpoint, Vec<u8>)> {
         let log = LogCursor { directory: Some(Incarnation(1)), position: Some(Lsn(9)), gap_at: None };
-        let checkpoint = |keys: &[&'static str], most_replicas| Checkpoint {
+        let checkpoint = |keys: &[&'static str], most_replicas, undecided_through| Checkpoint {
             cursor: WatchCursor {
                 cluster: ClusterId(7),
                 ring: RingVersion::FIRST,
                 caught_up_at: WallTime(5),
                 logs: [(NodeId(3), log)].into(),
                 most_replicas,
+                undecided_through,
             },
             undecided: keys.iter().copied().map(Bytes::from).collect(),
         };
@@ -207,14 +232,19 @@ mod tests {
             (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect()
         };
         let stored = include_str!("../../../tests/golden/watch-cursors.hex").lines().map(from_hex);
-        let checkpoints = [checkpoint(&[], None), checkpoint(&["k"], None), checkpoint(&["k"], Some(5))];
+        let checkpoints = [
+            checkpoint(&[], None, None),
+            checkpoint(&["k"], None, None),
+            checkpoint(&["k"], Some(5), None),
+            checkpoint(&["k"], Some(5), Some(Timestamp(6))),
+        ];
         checkpoints.into_iter().zip(stored).collect()
     }
 
     #[test]
     fn stored_cursors_keep_their_formats() {
         let formats = Vec::from_iter(samples().iter().map(|(_, bytes)| bytes[0]));
-        assert_eq!(formats, [CURSOR_ONLY, WITH_KEYS, WITH_REPLICAS]);
+        assert_eq!(formats, [CURSOR_ONLY, WITH_KEYS, WITH_REPLICAS, WITH_TIMESTAMP]);
         for (checkpoint, bytes) in samples() {
             assert_eq!(checkpoint.to_bytes(), bytes);
             assert_eq!(Checkpoint::from_bytes(&bytes), Some(checkpoint));

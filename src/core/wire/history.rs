@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::id::Lsn;
+use crate::consensus::Ballot;
+use crate::id::{Actor, Lsn};
 use crate::stored_value::StoredValue;
 
 /// A query on one node's change history.
@@ -17,8 +18,9 @@ pub enum HistoryQuery {
         prefix: Bytes,
         changes_max: usize,
     },
-    /// Requests the records that some keys had at an LSN.
-    Snapshot { at: Lsn, keys: Vec<Bytes> },
+    /// Requests what surrounds a page: the records that some keys had at its start, `at`, and what became of them
+    /// after its end, `through`.
+    Snapshot { at: Lsn, through: Lsn, keys: Vec<Bytes> },
 }
 
 /// The reply to a [`HistoryQuery`].
@@ -26,10 +28,20 @@ pub enum HistoryQuery {
 pub enum HistoryReply {
     /// Reply to `Changes`.
     Changes(HistoryPage),
-    /// Reply to `Snapshot`. An absent key has an empty record. A key is omitted if its record is corrupt, if
-    /// the node no longer has the record as of that LSN, or if the record would exceed the reply's size
-    /// limit.
-    Snapshot(Vec<(Bytes, StoredValue)>),
+    /// Reply to `Snapshot`, for as many of the first keys as fit in one reply. A key has `None` if its record is
+    /// corrupt, or if the history no longer reaches back to the page.
+    Snapshot { through: Lsn, keys: Vec<(Bytes, Option<KeySnapshot>)> },
+}
+
+/// One key on one node, before and after a page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeySnapshot {
+    /// The record at the start of the page. Empty if the key was absent.
+    pub before: StoredValue,
+    /// The last durable record after the page, up to the key's next removal.
+    pub latest: Option<StoredValue>,
+    /// The first few ballots that the node has voted for after the page.
+    pub votes: Vec<Ballot>,
 }
 
 /// Consecutive changes on one node.
@@ -51,4 +63,6 @@ pub struct HistoryPage {
     /// Whether the node's register states since `after` are Paxos votes, because it has not restarted, been rebuilt or
     /// seen a ring change in that time.
     pub is_steady: bool,
+    /// The node's current actor. Each write of this actor has an entry of its own in this log.
+    pub actor: Actor,
 }

@@ -127,7 +127,14 @@ fn forwarded_requests() -> Vec<(&'static str, Request)> {
 
 fn cursor() -> WatchCursor {
     let (cluster, ring) = (CLUSTER, RingVersion::FIRST);
-    WatchCursor { cluster, ring, caught_up_at: WallTime(5), logs: [].into(), most_replicas: None }
+    WatchCursor {
+        cluster,
+        ring,
+        caught_up_at: WallTime(5),
+        logs: [].into(),
+        most_replicas: None,
+        undecided_through: None,
+    }
 }
 
 fn ring_with_replicas() -> VersionedRing {
@@ -279,9 +286,17 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
     let rule = FaultRule { peer: ADDRESS, direction: Direction::Outbound, fault, injected };
     let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
     let page = ChangePage {
-        changes: vec![KeyChange { key: key(), state: read(Some(WallTime(8)), &[None]), lineage: None }],
+        changes: vec![KeyChange {
+            key: key(),
+            state: read(Some(WallTime(8)), &[None]),
+            lineage: None,
+            has_skipped: true,
+            may_repeat: false,
+        }],
         undecided: vec!["a".into()],
         collected: vec!["b".into()],
+        pending: Some(vec!["c".into()]),
+        has_gaps: false,
         cursor: cursor(),
         is_reset: false,
         has_more: true,
@@ -332,7 +347,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
     let gossip = Gossip::new(Some(CLUSTER), Body::PingRequest { target: NODE });
     let gossip = Gossip { time: Some(WallTime(0xe3)), ..gossip };
     let gc = GcMessage::Agreed { slot, epoch, proposal: 1, equal: vec![true], writing: DOT.actor };
-    let query = HistoryQuery::Snapshot { at: Lsn(1), keys: vec![key()] };
+    let query = HistoryQuery::Snapshot { at: Lsn(1), through: Lsn(2), keys: vec![key()] };
     let messages = [
         ("hello", PeerMessage::Hello(hello)),
         (

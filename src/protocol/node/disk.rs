@@ -106,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Updates the state that follows the writes of all components, and marks a page of history as steady if it is.
+    /// Updates the state that follows the writes of all components, and adds what only the node knows to a reply from the history.
     fn observe(&mut self, now: Now, purpose: &DiskPurpose, reply: &mut DiskReply, out: &mut Vec<Output>) {
         if let DiskReply::Applied { lsn, .. }
         | DiskReply::Removed { lsn, .. }
@@ -121,8 +121,16 @@ impl Node {
         {
             self.on_applied(now, *slot, *lsn, applied, out);
         }
-        if let DiskReply::History { reply: HistoryReply::Changes(page), .. } = reply {
-            page.is_steady = self.steady.covers(self.steady_ring(), page.after);
+        match reply {
+            DiskReply::History { reply: HistoryReply::Changes(page), .. } => {
+                page.is_steady = self.steady.covers(self.steady_ring(), page.after);
+                page.actor = self.writes.dots.actor();
+            }
+            DiskReply::History { reply: HistoryReply::Snapshot { through, keys }, .. } => {
+                let is_steady = self.steady.covers(self.steady_ring(), *through);
+                keys.iter_mut().flat_map(|(_, key)| key).for_each(|key| key.votes.retain(|_| is_steady));
+            }
+            _ => {}
         }
     }
 

@@ -5,14 +5,14 @@ use starling_core::causality::Record;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
-use starling_core::wire::history::{HistoryQuery, HistoryReply};
+use starling_core::wire::history::{HistoryQuery, HistoryReply, KeySnapshot};
 
 use super::state::Engine;
 use crate::op::Stored;
 use crate::store::{Store, StoreError};
 
 /// A snapshot stops after this many bytes of records.
-const SNAPSHOT_BYTES_MAX: u64 = 4 << 20;
+const SNAPSHOT_BYTES_MAX: usize = 4 << 20;
 
 impl<S: Store> Engine<S> {
     /// Sets the memory budget of the change history.
@@ -31,29 +31,46 @@ impl<S: Store> Engine<S> {
             HistoryQuery::Changes { after, prefix, changes_max } => {
                 HistoryReply::Changes(self.history.page(after, self.synced, &prefix, changes_max))
             }
-            HistoryQuery::Snapshot { at, keys } => HistoryReply::Snapshot(self.snapshot(at, keys)?),
+            HistoryQuery::Snapshot { at, through, keys } => {
+                HistoryReply::Snapshot { through, keys: self.snapshot(at, through, &keys)? }
+            }
         })
     }
 
-    fn snapshot(&self, at: Lsn, keys: Vec<Bytes>) -> Result<Vec<(Bytes, StoredValue)>, StoreError> {
+    fn snapshot(
+        &self,
+        at: Lsn,
+        through: Lsn,
+        keys: &[Bytes],
+    ) -> Result<Vec<(Bytes, Option<KeySnapshot>)>, StoreError> {
         planted!(WatchComparesWithPresent => let at = self.last);
+        let Some(mut replaced) = self.history.replaced_since(at, keys) else {
+            return Ok(keys.iter().map(|key| (key.clone(), None)).collect());
+        };
+        let later = self.history.later_changes(through, self.synced, keys);
         let (mut found, mut bytes) = (Vec::new(), 0);
-        let Some(mut replaced) = self.history.replaced_since(at, &keys) else { return Ok(found) };
         for key in keys {
-            let record = match replaced.remove(&key[..]) {
-                Some(record) => record,
-                None => match self.current(Slot::of_key(&key), &key)?.stored {
-                    Stored::Present(record) => record,
-                    Stored::Absent => Record::default(),
-                    Stored::Lost => continue,
+            let before = match replaced.remove(&key[..]) {
+                Some(record) => Some(record),
+                None => match self.current(Slot::of_key(key), key)?.stored {
+                    Stored::Present(record) => Some(record),
+                    Stored::Absent => Some(Record::default()),
+                    Stored::Lost => None,
                 },
             };
-            let value = StoredValue::encode(&key, &record);
-            found.push((key, value));
-            bytes += record.encoded_len();
-            if bytes >= SNAPSHOT_BYTES_MAX {
+            let snapshot = before.zip(later.get(&key[..])).map(|(before, later)| KeySnapshot {
+                before: StoredValue::encode(key, &before),
+                latest: later.latest(),
+                votes: later.votes(),
+            });
+            let values =
+                snapshot.iter().flat_map(|snapshot| snapshot.latest.iter().chain([&snapshot.before]));
+            bytes += values.map(|value| value.as_bytes().len()).sum::<usize>();
+            // The first key is returned whatever its size.
+            if bytes > SNAPSHOT_BYTES_MAX && !found.is_empty() {
                 break;
             }
+            found.push((key.clone(), snapshot));
         }
         Ok(found)
     }

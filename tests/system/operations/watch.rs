@@ -1,10 +1,12 @@
 //! Watches through failures, restarts and ring changes.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
 use async_std::future::timeout;
+use bytes::Bytes;
 use serde_json::{Value, json};
 use starling::client::{Changes, Condition, Cursor, WatchEvent};
 
@@ -86,7 +88,7 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
     });
     let mut printed: Vec<String> = printed.lines().map(|line| line.replace(": ", "=")).collect();
     // The killed command may have printed changes beyond its saved cursor.
-    let mut known = std::collections::BTreeSet::new();
+    let mut known = BTreeSet::new();
     printed.retain(|line| known.insert(line.clone()));
     let (resumed, _) = read_until(
         &mut poll("the watch starts", || wait(client.watch("k").after(start.clone())).ok()),
@@ -101,6 +103,59 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
         // Two attempts of one write are reported as two changes.
         seen.dedup();
         assert_eq!(seen, Vec::from_iter((1..=last).filter(|number| number % 7 == key)));
+    }
+}
+
+#[test]
+fn every_write_of_concurrent_clients_is_reported_without_a_mark() {
+    let cluster = Cluster::start(3, "");
+    let client = cluster.client();
+    let mut changes = wait(client.watch("k")).unwrap();
+    let values = |writer| (0..25).map(move |number| format!("{writer}-{number}"));
+    let mut missing = BTreeSet::from_iter((0..6).flat_map(values).map(Bytes::from));
+    std::thread::scope(|scope| {
+        for writer in 0..6 {
+            let client = &client;
+            scope.spawn(move || {
+                values(writer)
+                    .for_each(|value| drop(wait(client.set("k", value).deadline(PATIENCE)).unwrap()))
+            });
+        }
+        let follow = async {
+            while !missing.is_empty() {
+                match changes.next_event().await {
+                    Ok(WatchEvent::Changed(reading)) if !reading.has_skipped() => {
+                        missing.retain(|value| !reading.values().contains(value));
+                    }
+                    Ok(WatchEvent::Checkpoint(_)) | Err(_) => {}
+                    Ok(event) => panic!("{event:?}"),
+                }
+            }
+        };
+        assert!(wait(timeout(PATIENCE, follow)).is_ok(), "never reported: {missing:?}");
+    });
+}
+
+#[test]
+fn command_says_when_states_may_be_missing() {
+    let (lab, place) = (TestLab::start(1), Place::new());
+    let client = lab.client();
+    let (_, start) = read_until(&mut poll("the watch starts", || wait(client.watch("k")).ok()), None);
+    wait(client.increment("k", 1).deadline(PATIENCE)).unwrap();
+    // After a restart, the log does not show whether the node had got the increments one at a time.
+    for step in ["kill n1", "restart n1", "wait"] {
+        lab.command(step).ok();
+    }
+    let after = format!("--after={start}");
+    for (format, expected) in [
+        (None, "skipped: some states of k may be missing before the next one\nk: 1\n"),
+        (Some("--json"), r#","skipped":true}"#),
+    ] {
+        let out = File::create(place.path("out")).unwrap();
+        let mut command = place.command(&["watch", "k", &after, "--deadline", "60s", "--lab"]);
+        command.arg(lab.dir()).args(format).stderr(out.try_clone().unwrap()).stdout(out);
+        let _watching = Process(command.spawn().unwrap());
+        eventually(expected, || fs::read_to_string(place.path("out")).unwrap().contains(expected));
     }
 }
 

@@ -35,7 +35,8 @@ pub(super) fn at_present(view: &RingView, pages: &Pages, now: WallTime) -> Watch
     };
     let logs = view.members().map(|member| (member, log(member))).collect();
     let most_replicas = above_default(replica_count(view));
-    WatchCursor { cluster: view.cluster(), ring: view.version(), caught_up_at: now, logs, most_replicas }
+    let (cluster, ring) = (view.cluster(), view.version());
+    WatchCursor { cluster, ring, caught_up_at: now, logs, most_replicas, undecided_through: None }
 }
 
 /// The number of replicas per slot. During a ring change, the old number.
@@ -91,7 +92,7 @@ pub(super) fn advance(
         return None;
     }
     let is_at_end = |member| pages.get(&member).is_some_and(|(_, page)| page.through == page.end);
-    // A poll that sees only a minority of the votes for a register's state does not report it; a later poll
+    // A poll that sees only a minority of the votes for a register's state cannot report it; a later poll
     // does. If the replica count has halved, that minority can be all of the current replicas, and only the logs
     // of the former ones show that the state was chosen (`watch_after_a_voter_left`).
     let (peak, replicas) = (peak_replica_count(old, view), replica_count(view));
@@ -106,22 +107,28 @@ pub(super) fn advance(
     }
     let is_caught_up = quorum.is_possible(|member| is_whole(member) && is_at_end(member));
     let most_replicas = above_default(if may_have_halved { replicas } else { peak.max(replicas) });
-    let mut new = WatchCursor { ring: view.version(), logs, most_replicas, ..*old };
-    if is_caught_up {
-        new.caught_up_at = now;
-        // Forget old gaps: the writes in them have finished by now, and the watch has read the committed ones
-        // from other replicas.
-        for log in new.logs.values_mut().filter(|log| log.position.is_some()) {
-            log.gap_at.take_if(|at| is_long_ago(*at));
-        }
-    }
-    Some(new)
+    let caught_up_at = if is_caught_up { now } else { old.caught_up_at };
+    Some(WatchCursor { ring: view.version(), caught_up_at, logs, most_replicas, ..*old })
 }
 
-/// Moves the cursor back to just before an entry in a member's log, whose write was made at `written`.
-pub(super) fn stay_before(cursor: &mut WatchCursor, member: NodeId, entry: Lsn, written: WallTime) {
-    if let Some(position) = cursor.logs.get_mut(&member).and_then(|log| log.position.as_mut()) {
-        *position = Lsn(entry.0.saturating_sub(1)).min(*position);
+/// Moves the cursor back to a position in a member's log. The next entry is a write that was made at `written`.
+pub(super) fn stay_at(
+    cursor: &mut WatchCursor,
+    old: &WatchCursor,
+    member: NodeId,
+    position: Lsn,
+    written: WallTime,
+) {
+    cursor.logs.entry(member).and_modify(|log| log.position = Some(position));
+    cursor.caught_up_at = cursor.caught_up_at.min(written.max(old.caught_up_at));
+}
+
+/// Forgets old gaps once the watch has caught up: the writes in them have finished by then, and the watch has read
+/// the committed ones from other replicas.
+pub(super) fn forget_gaps(cursor: &mut WatchCursor, old: &WatchCursor) {
+    let caught_up_at = cursor.caught_up_at;
+    for log in cursor.logs.values_mut().filter(|log| log.position.is_some()) {
+        log.gap_at
+            .take_if(|at| caught_up_at != old.caught_up_at && at.plus(OPERATION_LIFETIME) < caught_up_at);
     }
-    cursor.caught_up_at = cursor.caught_up_at.min(written);
 }

@@ -1,30 +1,26 @@
 //! One poll of a watch, in two rounds. The first reads each member's log after the cursor. The second reads,
-//! for each key that changed, the record that each replica held at the cursor's position.
+//! for each key that changed, the record that each replica held at the cursor, and what it logged after its page.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
+use starling_core::id::{Incarnation, NodeId, RequestId};
 use starling_core::ring::replica_sets::RingQuorum;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
-use starling_core::stored_value::StoredValue;
-use starling_core::time::{Moment, Timestamp, WallTime};
-use starling_core::wire::changes::{
-    ChangePage, HistoryMessage, KeyChange, Lineage, PollChanges, WatchCursor,
-};
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::changes::{ChangePage, HistoryMessage, PollChanges, WatchCursor};
 use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::history::{HistoryQuery, HistoryReply};
 use starling_core::wire::peer::PeerMessage;
 
 use super::cursor::{self, Pages};
 use super::history::read_history;
-use super::versions::{KeyVersions, written_at};
-use crate::replication::answer::shown;
+use super::page::PageBuilder;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::{Event, Operation, Progress};
 use crate::replication::request::check_key;
-use crate::replication::time;
 
 /// The maximum number of changes that one member returns per poll.
 const CHANGES_MAX: usize = 256;
@@ -33,8 +29,9 @@ const CHANGES_MAX: usize = 256;
 /// can save its cursor only between pages.
 const ALL_CHANGES_MAX: usize = 12 * CHANGES_MAX;
 
-/// The size limit of a response. Keys whose states do not fit are left for the client to read.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
+/// How long a round waits for members that are reachable but slow, once it has a quorum. Only a write's coordinator
+/// is sure to have logged it separately, so a poll that does without a log may skip states.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A poll in progress. A round ends when a majority of every slot's replicas has replied, and the other
 /// members have replied or timed out.
@@ -53,11 +50,11 @@ pub(crate) struct Poll {
     open: BTreeMap<NodeId, (Option<Incarnation>, HistoryQuery)>,
     quorum: RingQuorum,
     resend_at: Moment,
+    /// From this time on, a quorum is enough to end the round.
+    patient_until: Moment,
     pages: Pages,
-    /// The cursor to return; `None` during the first round.
-    next: Option<WatchCursor>,
-    keys: BTreeMap<Bytes, KeyVersions>,
-    collected: BTreeSet<Bytes>,
+    /// `None` during the first round.
+    builder: Option<Box<PageBuilder>>,
 }
 
 impl Poll {
@@ -102,12 +99,18 @@ impl Poll {
             view,
             cursor,
             resend_at: Moment::NEVER,
+            patient_until: Moment::NEVER,
             pages: Pages::new(),
-            next: None,
-            keys: BTreeMap::new(),
-            collected: BTreeSet::new(),
+            builder: None,
         };
+        poll.renew_patience(env);
         matches!(poll.ask(env), Progress::Pending).then_some(poll)
+    }
+
+    /// Leaves most of the remaining time for the next round and the response.
+    fn renew_patience(&mut self, env: &ReplicationEnv<'_>) {
+        let now = env.node.now.monotonic;
+        self.patient_until = now + PATIENCE.min(self.deadline.since(now) / 4);
     }
 
     /// Sends the outstanding queries, or fails if they cannot produce a quorum.
@@ -116,16 +119,19 @@ impl Poll {
             return self.fail(Code::Unavailable, env);
         }
         self.resend_at = env.recheck_at();
-        let request = self.request;
-        for (member, (directory, query)) in self.open.clone() {
-            if member == env.node.id {
-                read_history(member, request, directory, query, env);
-            } else if env.node.can_reach(member) {
-                env.node
-                    .send(member, PeerMessage::History(HistoryMessage::Ask { request, directory, query }));
-            }
-        }
+        self.open.keys().for_each(|member| self.send(*member, env));
         Progress::Pending
+    }
+
+    fn send(&self, member: NodeId, env: &mut ReplicationEnv<'_>) {
+        let (request, Some((directory, query))) = (self.request, self.open.get(&member).cloned()) else {
+            return;
+        };
+        if member == env.node.id {
+            read_history(member, request, directory, query, env);
+        } else if env.node.can_reach(member) {
+            env.node.send(member, PeerMessage::History(HistoryMessage::Ask { request, directory, query }));
+        }
     }
 
     fn on_reply(
@@ -135,46 +141,51 @@ impl Poll {
         reply: HistoryReply,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
-        match (self.open.get(&from), reply) {
-            (Some((_, HistoryQuery::Changes { .. })), HistoryReply::Changes(page)) => {
+        match (self.open.get_mut(&from), reply, &mut self.builder) {
+            (Some((_, HistoryQuery::Changes { .. })), HistoryReply::Changes(page), _) => {
                 self.pages.insert(from, (directory, page));
             }
-            (Some((asked, HistoryQuery::Snapshot { .. })), HistoryReply::Snapshot(records))
-                if *asked == Some(directory) =>
-            {
-                for (key, value) in records {
-                    if let (Some(versions), Ok(record)) = (self.keys.get_mut(&key), value.open(&key)) {
-                        versions.before.insert(from, record);
-                    }
+            (
+                Some((asked, HistoryQuery::Snapshot { keys: open, .. })),
+                HistoryReply::Snapshot { keys, .. },
+                Some(builder),
+            ) if *asked == Some(directory) && open.first() == keys.first().map(|(key, _)| key) => {
+                let answered = BTreeSet::from_iter(keys.iter().map(|(key, _)| key));
+                open.retain(|key| !answered.contains(key));
+                builder.add_snapshots(from, keys);
+                if !open.is_empty() {
+                    self.renew_patience(env);
+                    self.send(from, env);
+                    return Progress::Pending;
                 }
             }
             _ => return Progress::Pending,
         }
         self.open.remove(&from);
         self.quorum.accept(from);
-        let awaits_others = self.open.keys().any(|member| env.node.can_reach(*member));
-        if self.quorum.is_reached() && !awaits_others { self.end_round(env) } else { Progress::Pending }
+        if self.is_round_over(env) { self.end_round(env) } else { Progress::Pending }
+    }
+
+    fn is_round_over(&self, env: &ReplicationEnv<'_>) -> bool {
+        let awaits_others = env.node.now.monotonic < self.patient_until
+            && self.open.keys().any(|member| env.node.can_reach(*member));
+        self.quorum.is_reached() && !awaits_others
     }
 
     fn end_round(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        if let Some(next) = self.next.take() {
-            return self.report(next, env);
+        if let Some(builder) = self.builder.take() {
+            let page = builder.finish(&self.view, &self.pages, env);
+            env.answer(self.origin, Answer::Changes(page));
+            return Progress::Done;
         }
-        // If a majority of every slot's replicas returned complete pages, those pages contain every committed
-        // write, so skip `align`. Calling it could do harm: a new member's log is full of old copied records,
-        // and `align` would truncate the complete pages to match that member's page.
-        let is_complete = |member| {
-            self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
-                && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
-        };
-        let has_all = RingQuorum::new(self.view.replica_sets(), Level::Majority).is_possible(is_complete);
-        let later = if has_all { Vec::new() } else { align(&mut self.pages) };
-        let advance = |old| cursor::advance(old, &self.view, &self.pages, self.started);
-        let Some(next) = self.cursor.as_ref().and_then(advance) else {
+        let start = |old| PageBuilder::new(old, &self.view, &mut self.pages, self.started);
+        let Some(builder) = self.cursor.as_ref().and_then(start) else {
             let page = ChangePage {
                 changes: Vec::new(),
                 undecided: Vec::new(),
                 collected: Vec::new(),
+                pending: None,
+                has_gaps: false,
                 cursor: cursor::at_present(&self.view, &self.pages, self.started),
                 is_reset: self.cursor.is_some(),
                 has_more: false,
@@ -182,45 +193,16 @@ impl Poll {
             env.answer(self.origin, Answer::Changes(page));
             return Progress::Done;
         };
-        for (member, (_, page)) in &mut self.pages {
-            // A non-replica may only have handed the record over, but it may also have collected it before a
-            // ring change (`watch_after_gc_and_a_ring_change`).
-            self.collected.extend(page.collected.drain(..));
-            for (lsn, key, value) in page.changes.drain(..) {
-                let record = value.open(&key);
-                // Tombstone GC removes a deleted register in two steps. It first *closes* the register, which
-                // leaves a record without siblings, and it removes that record in a later round. Treat both
-                // steps as a removal.
-                if record
-                    .as_ref()
-                    .is_ok_and(|record| record.closed().is_some() && record.siblings().is_empty())
-                {
-                    self.collected.insert(key.clone());
-                }
-                let slot = Slot::of_key(&key);
-                let replicas = [self.view.ring().replicas_of(slot), self.view.next_replicas(slot)];
-                let versions = self.keys.entry(key).or_default();
-                versions.is_logged_elsewhere |= !replicas.iter().any(|replicas| replicas.contains(member));
-                versions.logged.extend(record.map(|record| (*member, lsn, record)));
-            }
-        }
-        for (member, key, value) in later {
-            if let Some(versions) = self.keys.get_mut(&key) {
-                versions.later.extend(value.open(&key).map(|record| (member, record)));
-            }
-        }
-        self.prepare_snapshots();
-        if self.open.is_empty() {
-            return self.report(next, env);
-        }
-        self.next = Some(next);
-        self.ask(env)
+        self.prepare_snapshots(&builder);
+        self.builder = Some(Box::new(builder));
+        self.renew_patience(env);
+        if self.open.is_empty() { self.end_round(env) } else { self.ask(env) }
     }
 
     /// Prepares the second round.
-    fn prepare_snapshots(&mut self) {
+    fn prepare_snapshots(&mut self, builder: &PageBuilder) {
         let mut keys_of: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
-        for key in self.keys.keys() {
+        for key in builder.keys() {
             for replica in self.view.ring().replicas_of(Slot::of_key(key)) {
                 keys_of.entry(*replica).or_default().push(key.clone());
             }
@@ -229,65 +211,12 @@ impl Poll {
         self.open.clear();
         for (member, (directory, page)) in &self.pages {
             if let Some(keys) = keys_of.remove(member) {
-                self.open
-                    .insert(*member, (Some(*directory), HistoryQuery::Snapshot { at: page.after, keys }));
+                let query = HistoryQuery::Snapshot { at: page.after, through: page.through, keys };
+                self.open.insert(*member, (Some(*directory), query));
             } else {
                 self.quorum.accept(*member);
             }
         }
-    }
-
-    fn report(&mut self, mut cursor: WatchCursor, env: &mut ReplicationEnv<'_>) -> Progress {
-        let has_gap = |replica| {
-            self.cursor
-                .iter()
-                .chain([&cursor])
-                .any(|cursor| cursor::of_member(cursor, replica).gap_at.is_some())
-        };
-        let moving = self.view.changed_slots();
-        let (mut changes, mut undecided, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let mut in_flight = Vec::new();
-        for (key, mut versions) in std::mem::take(&mut self.keys) {
-            let slot = Slot::of_key(&key);
-            let replicas = self.view.ring().replicas_of(slot);
-            // A replica may not have heard yet that its slot is moving.
-            let is_steady = |replica: &&NodeId| {
-                !moving.contains(slot) && self.pages.get(replica).is_some_and(|(_, page)| page.is_steady)
-            };
-            versions.steady = replicas.iter().filter(is_steady).copied().collect();
-            versions.next_replicas = self.view.next_replicas(slot).to_vec();
-            let mut report = versions.report(replicas, has_gap, self.started);
-            in_flight.append(&mut report.in_flight);
-            let mut at = Timestamp::default();
-            for state in report.states {
-                bytes += key.len() as u64 + state.encoded_len();
-                if bytes > ANSWER_BYTES_MAX || time::check_expiry(&state, &env.node).is_err() {
-                    report.is_undecided = true;
-                    break;
-                }
-                at = at.max(written_at(&state));
-                let answer = shown(Some(&state), &key, Vec::new(), env);
-                changes
-                    .push((at, KeyChange { key: key.clone(), state: answer, lineage: Lineage::of(&state) }));
-            }
-            if report.is_undecided {
-                undecided.push(key);
-            }
-        }
-        // The sort is stable, so the states of each key stay in order.
-        changes.sort_by_key(|(at, _)| *at);
-        let changes = changes.into_iter().map(|(_, change)| change).collect();
-        for (member, lsn, written) in in_flight {
-            cursor::stay_before(&mut cursor, member, lsn, written);
-        }
-        // Polling again at once is of no use for a log in which the cursor has stayed behind.
-        let has_more = self.pages.iter().any(|(member, (_, page))| {
-            page.through < page.end && cursor::of_member(&cursor, *member).position == Some(page.through)
-        });
-        let collected = std::mem::take(&mut self.collected).into_iter().collect();
-        let page = ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more };
-        env.answer(self.origin, Answer::Changes(page));
-        Progress::Done
     }
 
     fn fail(&self, code: Code, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -310,7 +239,7 @@ impl Operation for Poll {
         match event {
             Event::History { from, directory, reply } => self.on_reply(from, directory, reply, env),
             Event::Deadline if now >= self.deadline => self.fail(Code::Timeout, env),
-            Event::Deadline if now >= self.resend_at && self.quorum.is_reached() => self.end_round(env),
+            Event::Deadline if now >= self.resend_at && self.is_round_over(env) => self.end_round(env),
             Event::Deadline if now >= self.resend_at => self.ask(env),
             _ => Progress::Pending,
         }
@@ -319,24 +248,4 @@ impl Operation for Poll {
     fn due(&self) -> Moment {
         self.resend_at.min(self.deadline)
     }
-}
-
-/// Truncates all pages at the timestamp where the earliest incomplete page ends. A replica that was down has
-/// a short log, so without the truncation its page could report a key's final state before the pages from the
-/// other logs reach that key's earlier states. Returns the entries that were cut off.
-fn align(pages: &mut Pages) -> Vec<(NodeId, Bytes, StoredValue)> {
-    let time =
-        |(_, key, value): &(Lsn, Bytes, StoredValue)| value.open(key).ok().map(|record| written_at(&record));
-    let incomplete = pages.values().filter(|(_, page)| page.through < page.end);
-    let Some(end) = incomplete.filter_map(|(_, page)| page.changes.iter().map(time).max()).min() else {
-        return Vec::new();
-    };
-    let mut later = Vec::new();
-    for (member, (_, page)) in pages {
-        if let Some(first_later) = page.changes.iter().position(|change| time(change) > end) {
-            page.through = Lsn(page.changes[first_later].0.0.saturating_sub(1));
-            later.extend(page.changes.drain(first_later..).map(|(_, key, value)| (*member, key, value)));
-        }
-    }
-    later
 }

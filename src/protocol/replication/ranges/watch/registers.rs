@@ -1,75 +1,81 @@
-//! Decides which states of a register a watch reports.
+//! Decides which states of a register were chosen.
 //!
 //! A proposal that Paxos has not chosen may still be discarded, so the watch reports a state only if a majority of the
-//! replicas has logged a vote for it. Only the logs of [steady](super::steady) replicas count. If the newest state has
-//! no such majority, there are two cases:
-//!
-//! * All replicas are steady, and too few of them have it. If it is ever chosen, another one logs it for a later poll.
-//! * Otherwise the key is undecided, and the client reads it.
+//! replicas has logged a vote for it, or if a chosen state has built on it. Only the logs of [steady](super::steady)
+//! replicas count.
 
-use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::causality::Record;
 use starling_core::consensus::Ballot;
 use starling_core::id::NodeId;
 
-use super::versions::{KeyVersions, Report};
+use super::versions::{KeyVersions, has_applied};
 
-impl KeyVersions {
-    /// Builds the report for a register from the records that may be new to the client.
-    pub(super) fn of_register(&self, news: Vec<&Record>, replicas: &[NodeId]) -> Report {
-        let majority = replicas.len() / 2 + 1;
-        let is_steady =
-            |replica: &&NodeId| self.steady.contains(replica) && self.before.contains_key(replica);
-        let steady = Vec::from_iter(replicas.iter().filter(is_steady).copied());
-        let steady_with = |holds: &dyn Fn(&Record) -> bool| {
-            steady.iter().filter(|replica| self.of_replicas(&[**replica]).any(holds)).count()
-        };
-        let is_chosen = |ballot: Option<Ballot>| {
-            planted!(WatchShowsProposals => return true);
-            steady_with(&|record| record.accepted() == ballot && record.is_settled()) >= majority
-        };
-        let is_pending = |ballot: Option<Ballot>| {
-            steady.len() == replicas.len() && steady_with(&|record| record.accepted() >= ballot) < majority
-        };
-        let (mut proposals, plain): (Vec<&Record>, Vec<&Record>) =
-            news.into_iter().partition(|record| record.accepted().is_some());
-        proposals.sort_by_key(|record| Reverse(record.accepted()));
-        proposals.dedup_by_key(|record| record.accepted());
-        let mut is_undecided = !plain.is_empty();
-        // Newest first.
-        let mut chosen: Vec<&Record> = Vec::new();
-        for state in proposals {
-            if is_chosen(state.accepted()) || chosen.last().is_some_and(|later| has_applied(later, state)) {
-                chosen.push(state);
-            } else if chosen.is_empty() {
-                is_undecided |= !is_pending(state.accepted());
-            }
-        }
-        let mut states = self.before_first_ballot(plain, replicas);
-        states.extend(chosen.into_iter().rev().cloned());
-        Report { states, is_undecided, in_flight: Vec::new() }
-    }
-
-    /// The states that the key had before it became a register. A replica that missed the first ballot can hold later
-    /// plain writes, but the register ignores them. Timestamps cannot tell the two apart, because they come from
-    /// different clocks.
-    fn before_first_ballot(&self, mut plain: Vec<&Record>, replicas: &[NodeId]) -> Vec<Record> {
-        let was_plain = self.before.values().all(|held| held.accepted().is_none());
-        let predates_register = |record: &Record| {
-            self.of_replicas(replicas).any(|held| held.accepted().is_some() && has_applied(held, record))
-        };
-        plain.retain(|record| was_plain && predates_register(record));
-        let mut states = self.merged(&plain);
-        // The merge starts from the records at the cursor, which may hold such a write too.
-        states.retain(predates_register);
-        states
-    }
+/// A state of a register that has taken effect.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Chosen<'a> {
+    pub(super) state: &'a Record,
+    /// Whether a proposal between the previous state and this one may have been chosen too.
+    pub(super) follows_doubt: bool,
 }
 
-/// Whether the register state `later` lists all the writes in `earlier` as applied. A retry of such a write is
-/// answered from the same list.
-fn has_applied(later: &Record, earlier: &Record) -> bool {
-    let is_marked = |dot| later.operations().iter().any(|mark| mark.dot == dot);
-    !earlier.siblings().is_empty() && earlier.siblings().iter().all(|sibling| is_marked(sibling.dot))
+impl<'a> KeyVersions<'a> {
+    /// The replicas whose logs show their votes.
+    pub(super) fn voters(&self) -> BTreeSet<NodeId> {
+        let is_steady = |replica: &NodeId| !self.replicas.are_changing && self.logs.steady.contains(replica);
+        self.before.keys().copied().filter(is_steady).collect()
+    }
+
+    /// The chosen states among these proposals, oldest first.
+    pub(super) fn chosen(&self, proposals: impl Iterator<Item = &'a Record>) -> Vec<Chosen<'a>> {
+        let mut ballots =
+            BTreeMap::from_iter(proposals.filter_map(|state| Some((state.accepted()?, Some(state)))));
+        if ballots.is_empty() {
+            return Vec::new();
+        }
+        // The state of such a ballot is not in any page yet.
+        for (_, ballot) in &self.records.later_votes {
+            ballots.entry(*ballot).or_default();
+        }
+        let (votes, promises) = self.votes();
+        let mut chosen: Vec<Chosen<'a>> = Vec::new();
+        for (ballot, state) in ballots.into_iter().rev() {
+            let has_voted = |voter: &&NodeId| votes.contains(&(**voter, ballot));
+            let has_majority = promises.keys().filter(has_voted).count() >= self.majority();
+            planted!(WatchShowsProposals => let has_majority = true);
+            let is_built_on = |state: &Record| {
+                let is_own_write = state.siblings().iter().all(|sibling| sibling.dot.at.0 == ballot.round);
+                is_own_write && chosen.last().is_some_and(|later| has_applied(later.state, state))
+            };
+            if let Some(state) = state.filter(|state| has_majority || is_built_on(state)) {
+                chosen.push(Chosen { state, follows_doubt: false });
+            } else if let Some(next) = chosen.last_mut().filter(|_| Some(ballot) > self.base_ballot) {
+                let refused =
+                    promises.iter().filter(|(voter, promise)| **promise > ballot && !has_voted(voter));
+                let is_discarded = self.replicas.current.len() - refused.count() < self.majority();
+                let is_repeated = state.is_some_and(|state| state.siblings() == next.state.siblings());
+                next.follows_doubt |= !is_discarded && !is_repeated;
+            }
+        }
+        chosen.reverse();
+        chosen
+    }
+
+    /// The voters' votes, and the highest ballot that each has promised. It has cast no other votes between the cursor
+    /// and that promise.
+    fn votes(&self) -> (BTreeSet<(NodeId, Ballot)>, BTreeMap<NodeId, Ballot>) {
+        let (voters, mut votes, mut promises) = (self.voters(), BTreeSet::new(), BTreeMap::new());
+        let logged = self.records.logged.iter().map(|(node, _, record)| (node, record));
+        let records = logged.chain(&self.records.before);
+        let paged =
+            records.filter_map(|(node, record)| Some((*node, record.promised()?, record.is_settled())));
+        let later = self.records.later_votes.iter().map(|(node, ballot)| (*node, *ballot, true));
+        for (voter, ballot, is_vote) in paged.chain(later).filter(|(node, ..)| voters.contains(node)) {
+            votes.extend(is_vote.then_some((voter, ballot)));
+            let promise = promises.entry(voter).or_insert(ballot);
+            *promise = ballot.max(*promise);
+        }
+        (votes, promises)
+    }
 }

@@ -11,10 +11,11 @@ use starling_core::stored_value::StoredValue;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::changes::{ChangePage, PollChanges, WatchCursor};
 use starling_core::wire::client::{Answer, Request};
-use starling_core::wire::history::{HistoryPage, HistoryReply};
+use starling_core::wire::history::{HistoryPage, HistoryReply, KeySnapshot};
 
 use super::cursor::{self, Pages};
-use super::versions::{KeyVersions, Report};
+use super::states::{KeyStates, Report};
+use super::versions::{self, KeyRecords, KeyVersions, Logs};
 use crate::output::Output;
 use crate::replication::harness::{B, C, Harness, OWN, entry, key};
 use crate::replication::operation::Event;
@@ -23,16 +24,20 @@ const REPLICAS: [NodeId; 3] = [OWN, B, C];
 
 /// The record after another actor has overwritten its values with the number `at`.
 fn put(old: &Record, at: u64) -> Record {
-    let put = Put {
-        context: old.context().clone(),
-        ..Put::new(
-            PutKind::plain(Some(at.to_string().into())),
-            Dot { actor: Actor(at), at: Timestamp(at) },
-            OperationId { started: WallTime(at), nonce: at },
-        )
-    };
+    write(old, Actor(at), at, PutKind::plain(Some(at.to_string().into())))
+}
+
+fn write(old: &Record, actor: Actor, at: u64, kind: PutKind) -> Record {
+    let operation = OperationId { started: WallTime(at), nonce: 1_000 + at };
+    let put =
+        Put { context: old.context().clone(), ..Put::new(kind, Dot { actor, at: Timestamp(at) }, operation) };
     let Applied::Changed { record, .. } = Record::apply(&Change::Put(put), Some(old)) else { panic!() };
     record
+}
+
+/// The record after a node has overwritten its values with the number `at`.
+fn put_via(node: NodeId, old: &Record, at: u64) -> Record {
+    write(old, Actor(node.0), at, PutKind::plain(Some(at.to_string().into())))
 }
 
 fn ballot(round: u64) -> Ballot {
@@ -55,30 +60,69 @@ fn swap(old: &Record, round: u64) -> Record {
     old.next_state(ballot(round), Some(&write), WallTime(0)).0
 }
 
-/// Renders the reported states, followed by `?` if the key is undecided. `before` has the records of `OWN`,
-/// `B` and `C` in that order; a shorter list means that the rest did not reply.
+/// Renders the reported states, with `...` before one that is marked, and then `?` if the key is undecided. `before`
+/// has the records of `OWN`, `B` and `C` in that order; a shorter list means that the rest did not reply.
 fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
-    report_with_steady(&[OWN, B, C], before, logged)
+    Case::new(before, logged).report()
 }
 
 fn report_with_steady(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
-    // No write is still in flight.
-    render(versions(steady, before, logged).report(&REPLICAS, |_| false, WallTime(5_000)))
+    let mut case = Case::new(before, logged);
+    case.logs.steady = steady.iter().copied().collect();
+    case.report()
 }
 
-fn versions(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)]) -> KeyVersions {
-    KeyVersions {
-        next_replicas: REPLICAS.to_vec(),
-        before: REPLICAS.into_iter().zip(before.iter().copied().cloned()).collect(),
-        logged: logged.iter().map(|(node, record)| (*node, Lsn(1), (*record).clone())).collect(),
-        later: Vec::new(),
-        steady: steady.to_vec(),
-        is_logged_elsewhere: false,
+/// What a poll has found out about one key.
+struct Case {
+    records: KeyRecords,
+    logs: Logs,
+    next_replicas: [NodeId; 3],
+}
+
+impl Case {
+    /// All writes are recent. Each node's actor has the node's number.
+    fn new(before: &[&Record], logged: &[(NodeId, &Record)]) -> Case {
+        let records = KeyRecords {
+            before: REPLICAS.into_iter().zip(before.iter().copied().cloned()).collect(),
+            logged: (1..)
+                .zip(logged)
+                .map(|(lsn, (node, record))| (*node, Lsn(lsn), (*record).clone()))
+                .collect(),
+            ..KeyRecords::default()
+        };
+        let actors = REPLICAS.map(|node| (node, Actor(node.0))).into();
+        Case {
+            records,
+            logs: Logs { steady: REPLICAS.into(), actors, ..Logs::default() },
+            next_replicas: REPLICAS,
+        }
+    }
+
+    fn states(&self) -> KeyStates<'_> {
+        let replicas =
+            versions::Replicas { current: &REPLICAS, next: &self.next_replicas, are_changing: false };
+        KeyStates::new(KeyVersions::new(&self.records, replicas, &self.logs))
+    }
+
+    /// The report if the cursor passes every entry.
+    fn report(&self) -> String {
+        render(self.states().report(|_, _| true))
+    }
+
+    /// The report if the cursor stays before the entries that are in flight.
+    fn report_early(&self) -> String {
+        let states = self.states();
+        let waits =
+            Vec::from_iter(self.records.logged.iter().filter(|(.., record)| states.waits_for(record)));
+        render(states.report(|node, lsn| !waits.iter().any(|entry| entry.0 == node && entry.1 <= lsn)))
     }
 }
 
 fn render(report: Report) -> String {
-    let states = report.states.iter().map(|state| String::from_utf8(state.values().join(&b'+')).unwrap());
+    let states = report.steps.iter().map(|step| {
+        let values = step.state.shown_at(WallTime(0)).values().join(&b'+');
+        format!("{}{}", if step.has_skipped { "..." } else { "" }, String::from_utf8(values).unwrap())
+    });
     states.chain(report.is_undecided.then(|| "?".to_owned())).collect::<Vec<_>>().join(" ")
 }
 
@@ -101,19 +145,87 @@ fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
 #[test]
 fn write_in_flight_is_left_for_the_next_poll() {
     let none = &Record::default();
-    let one = &put(none, 1);
-    let two = &put(one, 2);
-    let report = |next_replicas: [NodeId; 3], logged: &[(NodeId, &Record)]| {
-        let versions =
-            KeyVersions { next_replicas: next_replicas.to_vec(), ..versions(&[], &[none; 3], logged) };
-        let report = versions.report(&REPLICAS, |_| false, WallTime(0));
-        (Vec::from_iter(report.in_flight.iter().map(|(node, ..)| *node)), render(report))
-    };
-    assert_eq!(report(REPLICAS, &[(OWN, one), (OWN, two), (B, one)]), (vec![OWN], "1".to_owned()));
+    let one = &put_via(OWN, none, 1);
+    let two = &put_via(OWN, one, 2);
+    let report =
+        |next_replicas, logged| Case { next_replicas, ..Case::new(&[none; 3], logged) }.report_early();
+    let logs = [
+        [(OWN, one), (OWN, two), (B, one)],
+        [(OWN, one), (B, two), (C, two)],
+        [(OWN, one), (OWN, two), (C, one)],
+        [(OWN, one), (B, one), (NodeId(99), two)],
+    ];
+    assert_eq!(report(REPLICAS, &logs[0]), "1");
+    assert_eq!(
+        report(REPLICAS, &logs[1]),
+        "1",
+        "the coordinator's log may have other writes before the second"
+    );
     // A ring change replaces C, so a quorum needs both of the others.
     let next = [OWN, B, NodeId(99)];
-    assert_eq!(report(next, &[(OWN, one), (C, one)]), (vec![OWN, C], String::new()));
-    assert_eq!(report(next, &[(OWN, one), (B, one), (NodeId(99), two)]), (vec![NodeId(99)], "1".to_owned()));
+    assert_eq!(report(next, &logs[2]), "");
+    assert_eq!(report(next, &logs[3]), "1");
+}
+
+#[test]
+fn concurrent_writes_are_reported_before_any_replica_has_all_of_them() {
+    let none = &Record::default();
+    let [a, b, c] = &[(OWN, 1), (B, 2), (C, 3)].map(|(node, at)| put_via(node, none, at));
+    let logged = [(OWN, a), (OWN, &a.merged(b)), (B, b), (B, &b.merged(c)), (C, c), (C, &c.merged(a))];
+    assert_eq!(Case::new(&[none; 3], &logged).report_early(), "1 1+2 1+2+3");
+}
+
+#[test]
+fn passed_entry_brings_in_the_writes_that_it_has_replaced() {
+    let none = &Record::default();
+    let one = &put_via(OWN, none, 1);
+    let two = &put_via(OWN, one, 2);
+    let case = Case::new(&[none; 3], &[(OWN, one), (OWN, two), (OWN, &put_via(OWN, two, 3)), (B, two)]);
+    assert_eq!(render(case.states().report(|node, _| node == B)), "1 2");
+}
+
+#[test]
+fn record_beyond_a_page_confirms_a_write() {
+    let none = &Record::default();
+    let one = &put_via(OWN, none, 1);
+    let mut case = Case::new(&[none; 3], &[(OWN, one)]);
+    case.records.latest.insert(B, put_via(OWN, one, 2));
+    assert_eq!(case.report_early(), "1");
+}
+
+#[test]
+fn state_is_marked_if_the_log_of_its_coordinator_may_have_others_before_it() {
+    let none = &Record::default();
+    let puts = Vec::from_iter((1..=70).scan(none.clone(), |record, at| {
+        *record = put_via(C, record, at);
+        Some(record.clone())
+    }));
+    let without_c = |old, new| report(&[old; 2], &[(OWN, new), (B, new)]);
+    assert_eq!(without_c(&puts[0], &puts[1]), "2");
+    assert_eq!(without_c(&puts[0], &puts[2]), "...3");
+    assert_eq!(without_c(&puts[68], &puts[69]), "...70", "the window of marks is full");
+    assert_eq!(report(&[&puts[68]; 3], &[(B, &puts[69]), (C, &puts[69])]), "70");
+    let count = &write(none, Actor(C.0), 1, PutKind::Increment(1));
+    assert_eq!(without_c(none, count), "...1", "increments leave no marks");
+    assert_eq!(report(&[none; 3], &[(B, count), (C, count)]), "1");
+}
+
+#[test]
+fn state_is_marked_if_the_cursor_has_passed_its_write_without_a_report() {
+    let none = &Record::default();
+    let one = &put_via(OWN, none, 1);
+    let two = &put_via(OWN, one, 2);
+    let mut case = Case::new(&[two, none, none], &[(B, one), (B, two)]);
+    assert_eq!(case.report(), "2");
+    case.logs.undecided_through = Some(Timestamp(2));
+    assert_eq!(case.report(), "...2");
+}
+
+#[test]
+fn key_that_is_written_again_after_gc_needs_no_read() {
+    let deleted = &write(&Record::default(), Actor(OWN.0), 1, PutKind::Delete);
+    let again = &put_via(B, &Record::default(), 2).merged(&Record::promise(ballot(3), GcEpoch(1)));
+    assert_eq!(report(&[deleted; 3], &[(B, again), (C, again)]), "2");
 }
 
 #[test]
@@ -126,7 +238,10 @@ fn write_that_races_with_a_gc_round_is_not_missed() {
     };
     let new = &put(old, 5);
     assert_eq!(report(&[&compacted, old, old], &[(B, new), (C, new)]), "2 ?");
-    assert_eq!(report(&[&compacted, old, old], &[(B, new), (C, new), (OWN, &compacted.merged(new))]), "2 5");
+    assert_eq!(
+        report(&[&compacted, old, old], &[(B, new), (C, new), (OWN, &compacted.merged(new))]),
+        "2 ...5"
+    );
 }
 
 #[test]
@@ -135,7 +250,7 @@ fn retry_that_only_an_old_record_recognises_is_undecided() {
     // This write is late enough to evict the mark of the first.
     let later = &put(first, 99_000);
     let (dot, operation) =
-        (Dot { actor: Actor(2), at: Timestamp(2) }, OperationId { started: WallTime(1), nonce: 1 });
+        (Dot { actor: Actor(2), at: Timestamp(2) }, OperationId { started: WallTime(1), nonce: 1_001 });
     let retry = Change::Put(Put::new(PutKind::plain(Some("1".into())), dot, operation));
     let Applied::Changed { record: both, .. } = &Record::apply(&retry, Some(later)) else { panic!() };
     assert_eq!(report(&[first; 3], &[(OWN, both), (B, both)]), "?");
@@ -147,15 +262,44 @@ fn only_chosen_states_of_a_register_are_reported() {
     let (dropped, third) = (&swap(first, 2), &swap(first, 3));
     let fourth = &swap(third, 4);
     let late_vote = &dropped.merged(&Record::promise(ballot(3), GcEpoch::default()));
-    assert_eq!(report(&[first; 3], &[(OWN, dropped)]), "");
+    assert_eq!(Case::new(&[first; 3], &[(OWN, dropped)]).report_early(), "");
+    assert_eq!(report(&[first; 3], &[(OWN, dropped)]), "?");
+    assert_eq!(report(&[third, third, first], &[(C, third)]), "");
+    let former = NodeId(99);
     assert_eq!(
-        report(&[third, third, first], &[(C, third)]),
+        report(&[third, third, first], &[(former, third)]),
         "3",
-        "B may have logged it before it was a replica"
+        "its vote may have been the deciding one"
     );
-    assert_eq!(report(&[first; 2], &[(OWN, dropped)]), "?", "the silent replica may have voted");
     assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, late_vote)]), "?");
-    assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, third), (B, fourth), (C, fourth)]), "3 4");
+    let logged = [(OWN, dropped), (B, third), (B, fourth), (C, fourth)];
+    assert_eq!(Case::new(&[first; 3], &logged).report_early(), "3 4");
+    let logged = [(OWN, dropped), (OWN, third), (B, third)];
+    assert_eq!(Case::new(&[first; 2], &logged).report_early(), "");
+    assert_eq!(report(&[first; 2], &logged), "...3", "the silent replica may have voted for the other state");
+    assert_eq!(report(&[first; 2], &[(OWN, fourth), (B, fourth)]), "...4");
+}
+
+#[test]
+fn votes_beyond_a_page_count() {
+    let first = &swap(&Record::default(), 1);
+    let mut case = Case::new(&[first; 3], &[(OWN, &swap(first, 3))]);
+    case.records.later_votes = vec![(B, ballot(3))];
+    assert_eq!(case.report_early(), "3");
+    case.records.later_votes.push((B, ballot(2)));
+    assert_eq!(case.report_early(), "", "C may have voted for an earlier ballot too");
+}
+
+#[test]
+fn conversion_to_a_register_needs_no_read_and_a_refusal_is_no_change() {
+    let none = &Record::default();
+    let plain = &put_via(OWN, none, 5);
+    let first = &swap(plain, 6);
+    let logged = [(OWN, plain), (OWN, first), (B, first)];
+    assert_eq!(Case::new(&[none; 3], &logged).report_early(), "5 6");
+    assert_eq!(report(&[first, none, none], &[(B, plain), (C, plain)]), "");
+    let unchanged = &first.next_state(ballot(7), None, WallTime(0)).0;
+    assert_eq!(report(&[first; 3], &[(OWN, unchanged), (B, unchanged)]), "");
 }
 
 #[test]
@@ -185,9 +329,9 @@ fn copy_of_a_discarded_proposal_is_not_a_vote() {
     let (dropped, third) = (&swap(first, 2), &swap(first, 3));
     let logged = [(OWN, dropped), (B, first), (B, dropped)];
     assert_eq!(report_with_steady(&[OWN], &[first, none], &logged), "?");
-    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "1 ?");
+    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "?");
     let logged = [&logged[..], &[(B, third), (C, third), (OWN, third)]].concat();
-    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "1 3");
+    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "...3");
 }
 
 #[test]
@@ -233,10 +377,12 @@ fn poll(
             through: end,
             end,
             is_steady: true,
+            actor: Actor(member.0),
         };
         (*member, HistoryReply::Changes(page))
     });
-    let snapshot = HistoryReply::Snapshot(vec![(key(), StoredValue::encode(&key(), old))]);
+    let held = KeySnapshot { before: StoredValue::encode(&key(), old), latest: None, votes: Vec::new() };
+    let snapshot = HistoryReply::Snapshot { through: Lsn(1), keys: vec![(key(), Some(held))] };
     for (from, reply) in pages.chain(members.iter().map(|member| (*member, snapshot.clone()))) {
         let event = Event::History { from, directory: Incarnation::default(), reply };
         for output in harness.with_env(|coordinator, env| coordinator.handle(request, event, env)) {

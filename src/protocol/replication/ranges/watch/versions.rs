@@ -1,217 +1,242 @@
-//! Decides which states of a key a watch reports in one page.
+//! What the logs prove about the writes to one key.
 //!
 //! Each replica logs each write at a different time, and repairs log old states again. A logged record counts
-//! as *news* unless a majority of the replicas already had it at the cursor. The last state reported includes
-//! everything that the replicas had at the cursor. So a watch may repeat a state, but never ends on a stale
-//! one.
+//! as *news* unless a majority of the replicas already had it at the cursor. The records at the cursor merge to the
+//! *base*, the state that the client has seen.
 //!
-//! Only states that a majority holds are reported. A poll often finds a write that is still *in flight* to the other
-//! replicas. Reading that key would skip the writes that follow, so the cursor stays before the write instead.
+//! * A write is *confirmed* if a majority holds it or a successor. Otherwise a later get could miss it.
+//! * A write is *traced* if the poll has read its coordinator's log up to that write. Other replicas may receive
+//!   several writes in one record, but the coordinator logs each one separately.
+//!
+//! A poll often finds a write that is still *in flight*, and so is not both yet. The cursor then stays before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_core::causality::{OPERATION_LIFETIME, Record};
+use starling_core::causality::{Dot, Record, VersionVector};
 use starling_core::consensus::Ballot;
-use starling_core::id::{Lsn, NodeId};
+use starling_core::id::{Actor, Lsn, NodeId};
 use starling_core::time::{Timestamp, WallTime};
-use starling_core::wire::changes::Lineage;
 
-/// How long a write that only a minority holds counts as in flight. After that, its key is undecided.
-const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
+/// How long a write counts as in flight. After that, the watch goes on without the missing evidence.
+pub(super) const IN_FLIGHT_MAX: Duration = Duration::from_secs(2);
 
 /// The records that the members returned for one key.
 #[derive(Debug, Default)]
-pub(super) struct KeyVersions {
-    /// The records logged after the cursor, with their positions.
-    pub(super) logged: Vec<(NodeId, Lsn, Record)>,
-    /// Records from beyond the end of this page. They are not reported yet, but show that a replica which missed a
-    /// state has a successor of it (`watch_of_a_long_history`).
-    pub(super) later: Vec<(NodeId, Record)>,
+pub(super) struct KeyRecords {
     /// Each replica's record at the cursor.
     pub(super) before: BTreeMap<NodeId, Record>,
-    /// The replicas whose states of a register are votes.
-    pub(super) steady: Vec<NodeId>,
-    /// Whether a member has logged the key that neither is a replica nor is becoming one.
-    pub(super) is_logged_elsewhere: bool,
+    /// The records in the members' pages, with their positions.
+    pub(super) logged: Vec<(NodeId, Lsn, Record)>,
+    /// Each replica's last record beyond its page. It is not reported yet, but shows that a replica which missed a
+    /// state has a successor of it (`watch_of_a_long_history`).
+    pub(super) latest: BTreeMap<NodeId, Record>,
+    /// The first votes beyond each replica's page.
+    pub(super) later_votes: Vec<(NodeId, Ballot)>,
+}
+
+/// What a poll knows about the members' logs, for all keys.
+#[derive(Debug, Default)]
+pub(super) struct Logs {
+    pub(super) now: WallTime,
+    /// From the client's cursor.
+    pub(super) caught_up_at: WallTime,
+    /// From the client's cursor.
+    pub(super) undecided_through: Option<Timestamp>,
+    pub(super) has_all_replies: bool,
+    /// The logs of which the watch has skipped a part. The client might never have seen their records at the cursor.
+    pub(super) with_gaps: BTreeSet<NodeId>,
+    /// The members whose states of a register are [votes](super::steady).
+    pub(super) steady: BTreeSet<NodeId>,
+    pub(super) actors: BTreeMap<NodeId, Actor>,
+}
+
+/// The replicas of a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Replicas<'a> {
+    pub(super) current: &'a [NodeId],
     /// The replicas after the current ring change, if there is one. A quorum also needs a majority of these.
-    pub(super) next_replicas: Vec<NodeId>,
+    pub(super) next: &'a [NodeId],
+    /// Whether the slot is moving. A replica may not have heard of that yet.
+    pub(super) are_changing: bool,
 }
 
-/// A page's entry for one key.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Report {
-    /// The states, oldest first.
-    pub(super) states: Vec<Record>,
-    /// Whether only a read can determine the latest state.
-    pub(super) is_undecided: bool,
-    /// The log entries that the next poll must read again, with the times of their writes.
-    pub(super) in_flight: Vec<(NodeId, Lsn, WallTime)>,
+/// A key's records, and what follows from them.
+#[derive(Debug)]
+pub(super) struct KeyVersions<'a> {
+    pub(super) records: &'a KeyRecords,
+    pub(super) replicas: Replicas<'a>,
+    pub(super) logs: &'a Logs,
+    /// The records at the cursor, in the logs without gaps.
+    pub(super) before: BTreeMap<NodeId, &'a Record>,
+    pub(super) base: Record,
+    /// The highest ballot accepted at the cursor.
+    pub(super) base_ballot: Option<Ballot>,
+    /// Whether a member has logged the key that neither is a replica nor is becoming one.
+    is_logged_elsewhere: bool,
+    confirmed: VersionVector,
+    traced: VersionVector,
 }
 
-impl KeyVersions {
-    /// Decides what to report. `has_gap` returns whether the watch has skipped part of a replica's log. If it
-    /// has, the client might never have seen the record that this replica held at the cursor.
-    pub(super) fn report(
-        mut self,
-        replicas: &[NodeId],
-        has_gap: impl Fn(NodeId) -> bool,
-        now: WallTime,
-    ) -> Report {
-        let majority = replicas.len() / 2 + 1;
-        if self.before.len() < majority {
-            return Report { is_undecided: true, ..Report::default() };
-        }
-        if self.before.keys().filter(|replica| !has_gap(**replica)).count() >= majority {
-            self.before.retain(|replica, _| !has_gap(*replica));
-        }
-        let held_before = |holds: &dyn Fn(&Record) -> bool| {
-            self.before.iter().filter(|(replica, held)| !has_gap(**replica) && holds(held)).count()
+impl<'a> KeyVersions<'a> {
+    pub(super) fn new(records: &'a KeyRecords, replicas: Replicas<'a>, logs: &'a Logs) -> KeyVersions<'a> {
+        let before = records.before.iter().map(|(replica, record)| (*replica, record));
+        let before = BTreeMap::from_iter(before.filter(|(replica, _)| !logs.with_gaps.contains(replica)));
+        let mut base = Record::default();
+        before.values().for_each(|held| absorb(&mut base, held));
+        let is_replica = |node| replicas.current.contains(node) || replicas.next.contains(node);
+        let mut versions = KeyVersions {
+            records,
+            replicas,
+            logs,
+            base_ballot: before.values().filter_map(|held| held.accepted()).max(),
+            before,
+            is_logged_elsewhere: !records.logged.iter().all(|(node, ..)| is_replica(node)),
+            confirmed: VersionVector::new(),
+            traced: base.context().clone(),
+            base,
         };
-        let is_news = |record: &&Record| match record.accepted() {
-            // If only a minority had the record at the cursor, the client may not have seen it: those replicas
-            // may not have replied to the previous poll.
-            None => held_before(&|held| covers(held, record)) < majority,
-            // A register state may be news even if a majority held it at the cursor. The poll that read it
-            // from their logs might not have seen a majority of votes for it, in which case that poll did not
-            // report it. Even all replicas are no proof if the other votes were those of former replicas
-            // (`watch_after_fewer_replicas`).
-            ballot => {
-                held_before(&|held| held.accepted() > ballot) < majority
-                    && (self.is_logged_elsewhere
-                        || held_before(&|held| covers(held, record)) < replicas.len())
+        let mut confirmed = VersionVector::new();
+        for (_, record) in versions.all().filter(|(_, record)| record.accepted().is_none()) {
+            if !confirmed.dominates(record.context()) && versions.is_on_majority(record) {
+                confirmed.join(record.context());
             }
-        };
-        // Records logged by hint holders or former replicas may predate a tombstone that the replicas have
-        // garbage-collected.
-        let is_at_replicas = |record: &&Record| self.of_replicas(replicas).any(|held| covers(held, record));
-        let (mut news, mut elsewhere): (Vec<&Record>, Vec<&Record>) =
-            self.logged.iter().map(|(.., record)| record).filter(is_news).partition(is_at_replicas);
-        // Sort into causal order: a context that dominates another has a greater sum of timestamps.
-        news.sort_by_cached_key(|record| {
-            (record.epoch(), record.context().iter().map(|dot| u128::from(dot.at.0)).sum::<u128>())
-        });
-        let mut report = if self.of_replicas(replicas).any(|record| record.accepted().is_some()) {
-            self.of_register(news, replicas)
-        } else {
-            let in_flight = self.in_flight(is_news, replicas, now);
-            if !in_flight.is_empty() {
-                news.retain(|record| self.is_on_majority(record, replicas));
-                elsewhere.retain(|record| self.is_on_majority(record, replicas));
-            }
-            let mut states = self.merged(&news);
-            let is_held = |state: &Record| {
-                self.is_on_majority(state, replicas) && !self.has_value_missing_from(state, replicas)
+        }
+        versions.confirmed = confirmed;
+        for (node, _, record) in &records.logged {
+            let Some(&actor) = logs.actors.get(node) else { continue };
+            let own_write = |record: &Record| Dot { actor, at: record.context().get(actor) };
+            // The coordinator's writes before the cursor must be in the base, or have been reported.
+            let has_earlier_writes = match records.before.get(node) {
+                Some(held) => {
+                    !logs.with_gaps.contains(node) || versions.base.context().covers(own_write(held))
+                }
+                None => !logs.with_gaps.contains(node) && logs.undecided_through.is_none(),
             };
-            let is_undecided =
-                states.last().is_some_and(|last| !is_held(last) || self.has_write_missing_from(last, &news));
-            states.retain(is_held);
-            Report { states, is_undecided, in_flight }
-        };
-        // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
-        let is_lone = self.logged.iter().map(|(node, ..)| node).collect::<BTreeSet<_>>().len() < majority;
-        let is_old =
-            report.states.last().is_some_and(|last| written_at(last).millis().plus(OPERATION_LIFETIME) < now);
-        // GC has closed the register, so its deletion was chosen. But the votes for it may be in the logs of former
-        // replicas, and the new ones will never get it.
-        let is_deletion_unseen = |closed: Option<Ballot>| {
-            let has_seen = |record: &Record| record.accepted().max(record.closed()) >= closed;
-            held_before(&has_seen) < majority && !report.states.iter().any(has_seen)
-        };
-        let mut closings =
-            self.logged.iter().filter(|(.., record)| record.context().is_empty() && !record.is_register());
-        let misses_deletion =
-            closings.any(|(.., record)| record.closed().is_some() && is_deletion_unseen(record.closed()));
-        report.is_undecided |= misses_deletion
-            || !elsewhere.is_empty()
-            || (is_lone && is_old && held_before(&|held| held.context().is_empty()) >= majority);
-        report
+            if has_earlier_writes {
+                versions.traced.note(own_write(record));
+            }
+        }
+        versions
     }
 
-    /// The log entries with news that no majority holds. Empty unless all of them are recent.
-    fn in_flight(
-        &self,
-        is_news: impl Fn(&&Record) -> bool,
-        replicas: &[NodeId],
-        now: WallTime,
-    ) -> Vec<(NodeId, Lsn, WallTime)> {
-        let unconfirmed = self
-            .logged
-            .iter()
-            .filter(|(.., record)| is_news(&record) && !self.is_on_majority(record, replicas));
-        let if_recent = |(node, lsn, record): &(NodeId, Lsn, Record)| {
-            let at = written_at(record).millis();
-            (now < at.plus(IN_FLIGHT_MAX) && at < now.plus(IN_FLIGHT_MAX)).then_some((*node, *lsn, at))
-        };
-        unconfirmed.map(if_recent).collect::<Option<_>>().unwrap_or_default()
+    pub(super) fn majority(&self) -> usize {
+        self.replicas.current.len() / 2 + 1
     }
 
-    /// Whether every later majority read sees this state or a successor. As for the acknowledgement of a write, the
-    /// replicas must also agree on which of its operations are pinned.
-    fn is_on_majority(&self, state: &Record, replicas: &[NodeId]) -> bool {
+    /// All records, roughly from the newest to the oldest.
+    pub(super) fn all(&self) -> impl Iterator<Item = (NodeId, &'a Record)> + use<'a> {
+        let KeyRecords { before, logged, latest, .. } = self.records;
+        let logged = logged.iter().rev().map(|(node, _, record)| (node, record));
+        latest.iter().chain(logged).chain(before).map(|(node, record)| (*node, record))
+    }
+
+    /// The number of replicas whose record at the cursor passes a test.
+    pub(super) fn held_before(&self, holds: impl Fn(&Record) -> bool) -> usize {
+        self.before.values().filter(|held| holds(held)).count()
+    }
+
+    /// Whether the client may not have seen this record. If only a minority had it at the cursor, an earlier poll may
+    /// have passed it without a report.
+    pub(super) fn is_news(&self, record: &Record) -> bool {
+        let is_unseen = || self.held_before(|held| covers(held, record)) < self.majority();
+        match record.accepted() {
+            None => is_unseen() && !ignores(&self.base, record),
+            // Even a majority is no proof if the other votes were those of former replicas
+            // (`watch_after_fewer_replicas`).
+            ballot => ballot >= self.base_ballot && (self.is_logged_elsewhere || is_unseen()),
+        }
+    }
+
+    pub(super) fn is_confirmed(&self, record: &Record) -> bool {
+        self.confirmed.dominates(record.context())
+    }
+
+    /// The newest write of each actor in a plain record, if it is not traced.
+    pub(super) fn untraced(&self, record: &Record) -> impl Iterator<Item = Dot> {
+        record.context().iter().filter(|dot| !self.traced.covers(*dot) && !is_loaded(record, *dot))
+    }
+
+    /// Whether a plain record, or the base, has a recent write that is not both confirmed and traced.
+    pub(super) fn is_in_flight(&self, record: &Record) -> bool {
+        let writes = record.context().iter().chain(self.base.context().iter());
+        let unconfirmed = writes.filter(|dot| !self.confirmed.covers(*dot));
+        unconfirmed.chain(self.untraced(record)).any(|dot| self.is_recent(dot.at))
+    }
+
+    pub(super) fn is_recent(&self, at: Timestamp) -> bool {
+        let (at, now) = (at.millis(), self.logs.now);
+        now < at.plus(IN_FLIGHT_MAX) && at < now.plus(IN_FLIGHT_MAX)
+    }
+
+    /// Whether the base may have a write that the client has not seen. The cursor passes a write that stays on a
+    /// minority, and the client's read may then miss it (`watch_of_a_late_write`).
+    pub(super) fn is_base_unseen(&self) -> bool {
+        let is_unseen = |at, holds: &dyn Fn(&Record) -> bool| {
+            Some(at) <= self.logs.undecided_through && self.held_before(holds) < self.majority()
+        };
+        match self.base.accepted() {
+            Some(_) => is_unseen(written_at(&self.base), &|held| covers(held, &self.base)),
+            None => {
+                self.base.context().iter().any(|dot| is_unseen(dot.at, &|held| held.context().covers(dot)))
+            }
+        }
+    }
+
+    /// Whether every later majority read sees this plain state or a successor. As for the acknowledgement of a write,
+    /// the replicas must also agree on which of its operations are pinned.
+    pub(super) fn is_on_majority(&self, state: &Record) -> bool {
         planted!(WatchShowsMinorityWrites => return true);
-        let holds = |held: &Record| {
-            held.context().dominates(state.context())
-                && held.pins_missing_from(state).is_empty()
-                && state.pins_missing_from(held).is_empty()
+        let holds = |held: &Record| match held.accepted() {
+            // A replica that missed the first ballot can hold later plain writes, which the register ignores.
+            // Timestamps cannot tell them from earlier ones, because they come from different clocks.
+            Some(_) => has_applied(held, state),
+            None => {
+                held.context().dominates(state.context())
+                    && held.pins_missing_from(state).is_empty()
+                    && state.pins_missing_from(held).is_empty()
+            }
         };
-        let holds_later = |node: NodeId| self.later.iter().any(|(other, held)| *other == node && holds(held));
+        let Replicas { current, next, .. } = self.replicas;
         // A node that is not a replica yet may have logged the record as a hint, and removed it since.
         let is_holder = |node: &&NodeId| {
-            replicas.contains(node) && (self.of_replicas(&[**node]).any(holds) || holds_later(**node))
+            current.contains(node) && self.all().any(|(other, held)| other == **node && holds(held))
         };
         let has_majority = |set: &[NodeId]| set.iter().filter(is_holder).count() > set.len() / 2;
-        has_majority(replicas) && (self.next_replicas == replicas || has_majority(&self.next_replicas))
-    }
-
-    /// Whether [`absorb`] has left a write out of `state`. A GC round may have removed it, but it may also have been
-    /// made on a replica that the round had not reached yet.
-    fn has_write_missing_from(&self, state: &Record, news: &[&Record]) -> bool {
-        let records = news.iter().copied().chain(self.before.values());
-        let mut lineages = records.filter(|record| record.epoch() < state.epoch()).filter_map(Lineage::of);
-        lineages.any(|lineage| matches!(lineage, Lineage::Plain(live) if !state.context().dominates(&live)))
-    }
-
-    /// Whether a replica has seen the same writes as `state`, but has kept a sibling that `state` has dropped.
-    ///
-    /// `state` drops a sibling if any merged record shows it to be a retry. A replica may lack that evidence: it has evicted
-    /// the mark, or the mark has reached only a minority (`watch_of_a_replaced_retry`).
-    fn has_value_missing_from(&self, state: &Record, replicas: &[NodeId]) -> bool {
-        let mut complete = self.of_replicas(replicas).filter(|held| held.context() == state.context());
-        complete.any(|held| held.siblings().len() > state.siblings().len())
-    }
-
-    /// All records returned by the key's replicas.
-    pub(super) fn of_replicas(&self, replicas: &[NodeId]) -> impl Iterator<Item = &Record> {
-        let logged = self.logged.iter().rev().map(|(node, _, record)| (node, record));
-        logged.chain(&self.before).filter(|(node, _)| replicas.contains(node)).map(|(_, record)| record)
-    }
-
-    /// The successive states that result from merging `news`, one record at a time, into the records at the
-    /// cursor.
-    pub(super) fn merged(&self, news: &[&Record]) -> Vec<Record> {
-        let mut state = Record::default();
-        self.before.values().for_each(|held| absorb(&mut state, held));
-        let mut states: Vec<Record> = Vec::new();
-        for record in news {
-            absorb(&mut state, record);
-            if states.last() != Some(&state) {
-                states.push(state.clone());
-            }
-        }
-        states
+        has_majority(current) && (next == current || has_majority(next))
     }
 }
 
-/// The timestamp of the newest write that a record covers.
+/// The timestamp of the newest write that a record covers, or of the ballot that it has accepted.
 pub(super) fn written_at(record: &Record) -> Timestamp {
-    record.context().iter().map(|dot| dot.at).max().unwrap_or_default()
+    let ballot = record.accepted().map(|ballot| Timestamp(ballot.round));
+    ballot.or_else(|| record.context().iter().map(|dot| dot.at).max()).unwrap_or_default()
+}
+
+/// Whether the dot belongs to an item of a whole map. One write stores all of them, and has a dot of its own.
+pub(super) fn is_loaded(record: &Record, dot: Dot) -> bool {
+    record.operations().iter().any(|mark| mark.operation.nonce == dot.actor.0)
+}
+
+/// Whether the register state `later` lists all the writes in `earlier` as applied. A retry of such a write is
+/// answered from the same list.
+pub(super) fn has_applied(later: &Record, earlier: &Record) -> bool {
+    let is_marked = |dot| later.operations().iter().any(|mark| mark.dot == dot);
+    !earlier.siblings().is_empty() && earlier.siblings().iter().all(|sibling| is_marked(sibling.dot))
+}
+
+/// Whether `state` is the state of a register, and so overrides this plain record. It does not override the records
+/// that are written after GC has closed or removed the register.
+pub(super) fn ignores(state: &Record, plain: &Record) -> bool {
+    // A promise can raise the epoch of a replica that has missed the state.
+    let is_earlier = || plain.epoch() <= state.epoch() || state.context().dominates(plain.context());
+    plain.closed() < state.accepted() && is_earlier()
 }
 
 /// Whether `record` contains nothing new for a client that has seen `held`.
 fn covers(held: &Record, record: &Record) -> bool {
     if record.accepted().is_some() {
-        return held.accepted() >= record.accepted();
+        return held.accepted().max(held.closed()) >= record.accepted();
     }
     let values = |record: &Record| record.shown_at(WallTime::default()).values();
     held.context().dominates(record.context())
@@ -219,11 +244,19 @@ fn covers(held: &Record, record: &Record) -> bool {
 }
 
 /// Merges `record` into `state`. If a GC round lies between them, keeps only the one from after the round,
-/// because the other may contain data that the round removed.
-fn absorb(state: &mut Record, record: &Record) {
+/// because the other may contain data that the round removed. Ballots order a register's states across rounds.
+pub(super) fn absorb(state: &mut Record, record: &Record) {
     if record.epoch() == state.epoch() {
         state.merge(record);
-    } else if record.epoch() > state.epoch() && !record.context().is_empty() {
+        return;
+    }
+    let is_newer = match (state.accepted(), record.accepted()) {
+        (None, None) => record.epoch() > state.epoch(),
+        (Some(_), None) => !ignores(state, record),
+        (None, Some(_)) => ignores(record, state),
+        (old, new) => new > old,
+    };
+    if is_newer && !record.context().is_empty() {
         *state = record.clone();
     }
 }
