@@ -29,6 +29,9 @@ pub struct Report {
     pub key: Bytes,
     /// The key's new state.
     pub state: KeyVersion,
+    /// Whether the event was marked as having skipped states.
+    #[serde(default)]
+    pub has_skipped: bool,
 }
 
 /// A watch's events for one key.

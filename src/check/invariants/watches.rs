@@ -1,8 +1,10 @@
-//! Invariant 30: a watch reports every committed write or a later state of its key, in order, and its last
-//! report matches what a read returns.
+//! Invariant 30: a watch reports every committed write, in order, unless it marks the key's next report as having
+//! skipped states. Its last report matches what a read returns.
 //!
 //! The watch covers all keys. For a register it may report only values that Paxos has chosen. The last report of
 //! each key is compared with a final read, even if the value has expired.
+
+mod skips;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,17 +30,6 @@ pub fn check(history: &History) -> Vec<Violation> {
             "the watch did not catch up in time after the cluster healed",
         )];
     }
-    let missed = history.operations.iter().enumerate().find_map(|(index, operation)| {
-        let (key, write) = (&operation.key, operation.as_write(index)?);
-        let Ending::Committed(Some(dot)) = operation.ending else { return None };
-        let is_owed = operation.invoked > watch.since && history.is_at_majority(&write);
-        let is_covered = watch.keys.get(key).is_some_and(|watched| watched.covered.covers(dot));
-        (is_owed && !is_covered && !history.may_be_collected(key, dot)).then(|| {
-            let evidence =
-                format!("the watch started at {} but never reported {}", seconds(watch.since), write.id);
-            Violation::of_key(Invariant::Watches, key, (operation.invoked, operation.ended), evidence)
-        })
-    });
     let outdated = watch.keys.iter().filter_map(|(key, WatchedKey { last, read, .. })| {
         let read = read.as_ref()?;
         // The watch and the read may disagree about values with a TTL, for two reasons. A value may expire
@@ -53,7 +44,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             Violation::of_key(Invariant::Watches, key, (watch.since, Moment::NEVER), evidence)
         })
     });
-    missed
+    skips::check(history, watch)
         .into_iter()
         .chain(outdated)
         .chain(out_of_order(history, watch))
@@ -122,13 +113,13 @@ fn order_problem<'a>(
     let may_be_retry = !history.retries_are_exact
         && new.context.iter().all(|dot| old.context.get(dot.actor) == dot.at)
         && old.dots.iter().all(|dot| new.dots.contains(dot));
-    // The watch may also have skipped later writes, of which GC has then left no trace in the context. GC drops
+    // A marked report may also have skipped later writes, of which GC has then left no trace in the context. GC drops
     // only whole entries.
     let is_compacted = old.context.iter().all(|dot| match new.context.get(dot.actor) {
         at if at == dot.at => true,
         at => at == Timestamp::default() && history.may_be_collected(&report.key, dot),
     });
-    let is_excused = may_be_retry || is_compacted;
+    let is_excused = may_be_retry || (report.has_skipped && is_compacted);
     if is_older && old.values != new.values && old.expiring.is_empty() && !is_excused && is_plain() {
         return Some((last, "an older context"));
     }
@@ -180,16 +171,19 @@ fn register_problem<'a>(
     earlier: &[&'a Report],
     report: &Report,
 ) -> Option<(&'a Report, &'static str)> {
-    let version = |state: &KeyVersion| {
-        let value = state.values.first().filter(|_| history.retries_are_exact)?;
-        conditional_write(history, &report.key, value).and(state.dots.first()).map(|dot| dot.at)
-    };
-    let (last, new) = (*earlier.last()?, version(&report.state)?);
-    let (before, old) = earlier.iter().rev().find_map(|before| Some((*before, version(&before.state)?)))?;
+    let (last, new) = (*earlier.last()?, version_of(history, report)?);
+    let (before, old) =
+        earlier.iter().rev().find_map(|before| Some((*before, version_of(history, before)?)))?;
     if new < old {
         return Some((before, "a lower version"));
     }
     (new == old && last.state.values.is_empty()).then_some((last, "a deleted or expired value came back"))
+}
+
+/// The version of the reported value, if a conditional write stored it.
+fn version_of(history: &History, Report { key, state, .. }: &Report) -> Option<Timestamp> {
+    let value = state.values.first().filter(|_| history.retries_are_exact)?;
+    conditional_write(history, key, value).and(state.dots.first()).map(|dot| dot.at)
 }
 
 /// Checks that the watch reported only register states that Paxos had chosen: a proposal that only a minority
@@ -279,9 +273,21 @@ mod tests {
     }
 
     fn is_wrong(history: &History, sessions: &[&[KeyVersion]]) -> bool {
-        let report = |state: &KeyVersion| Report { at: Moment(100), key: "k".into(), state: state.clone() };
+        is_wrong_if_marked(history, sessions, false)
+    }
+
+    fn is_wrong_if_marked(history: &History, sessions: &[&[KeyVersion]], has_skipped: bool) -> bool {
+        let report = |state: &KeyVersion| Report {
+            at: Moment(120),
+            key: "k".into(),
+            state: state.clone(),
+            has_skipped,
+        };
+        let states = sessions.iter().copied().flatten();
+        let covered = states.flat_map(|state| state.context.iter()).collect();
+        let keys = [("k".into(), WatchedKey { covered, ..WatchedKey::default() })].into();
         let sessions = sessions.iter().map(|session| session.iter().map(report).collect()).collect();
-        let watch = Watched { since: Moment(90), sessions, is_complete: true, ..Watched::default() };
+        let watch = Watched { since: Moment(90), keys, sessions, is_complete: true };
         !check(&History { watch: Some(watch), ..history.clone() }).is_empty()
     }
 
@@ -315,20 +321,34 @@ mod tests {
     }
 
     #[test]
+    fn committed_write_may_be_skipped_only_by_a_marked_report() {
+        let mut builder = HistoryBuilder::new(3);
+        builder.put(1, &[], 91..92).put(2, &[1], 93..94);
+        let writes = [(None, 10, RegisterResult::Done(10)), (Some(10), 11, RegisterResult::Done(11))];
+        for (history, first) in [(builder.history, 1), (register(&writes), 10)] {
+            let [one, two] = [first, first + 1].map(|number| state(&[number], &[number]));
+            assert!(!is_wrong(&history, &[&[one.clone(), two.clone()]]));
+            assert!(is_wrong(&history, &[std::slice::from_ref(&two)]) && is_wrong(&history, &[&[one]]));
+            assert!(!is_wrong_if_marked(&history, &[&[two]], true));
+        }
+    }
+
+    #[test]
     fn context_may_lose_only_entries_that_gc_has_removed() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).put(2, &[], 20..30);
         let other = Dot { actor: Actor(99), ..dot(2) };
-        let is_reported = |lost: Dot, collected: Dot| {
+        let is_reported = |lost: Dot, collected: Dot, has_skipped| {
             let both = KeyVersion { context: [dot(1), lost].into_iter().collect(), ..state(&[1, 2], &[]) };
             let collected = Some([("k".into(), [collected].into())].into());
             let history = History { collected, retries_are_exact: true, ..builder.history.clone() };
-            is_wrong(&history, &[&[both, state(&[1], &[1])]])
+            is_wrong_if_marked(&history, &[&[both, state(&[1], &[1])]], has_skipped)
         };
-        assert!(!is_reported(other, other));
-        assert!(is_reported(other, dot(1)), "GC has not removed it");
+        assert!(!is_reported(other, other, true));
+        assert!(is_reported(other, other, false), "the report is not marked");
+        assert!(is_reported(other, dot(1), true), "GC has not removed it");
         let later = Dot { actor: dot(1).actor, ..dot(2) };
-        assert!(is_reported(later, later), "GC never lowers an entry");
+        assert!(is_reported(later, later, true), "GC never lowers an entry");
     }
 
     #[test]

@@ -91,13 +91,19 @@ impl Watcher {
                 self.watched.sessions.push(Vec::new());
             }
             Ok(WatchEvent::Changed(reading)) => {
+                let has_skipped = reading.has_skipped();
                 let (key, state) = (reading.key().clone(), version_of(reading.into()));
                 let watched = self.watched.keys.entry(key.clone()).or_default();
                 is_expiry =
                     state.context == watched.last.context && state.values.len() < watched.last.values.len();
                 watched.covered.join(&state.context);
                 watched.last = state.clone();
-                self.watched.sessions.last_mut()?.push(Report { at: self.sim.now(), key, state });
+                self.watched.sessions.last_mut()?.push(Report {
+                    at: self.sim.now(),
+                    key,
+                    state,
+                    has_skipped,
+                });
             }
             Err(_) => {
                 self.sim.pause(RETRY_PAUSE_MAX).await;
