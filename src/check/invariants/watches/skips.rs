@@ -9,6 +9,7 @@ use starling_core::time::Moment;
 use super::version_of;
 use crate::history::watch::{Report, Watched};
 use crate::history::{Ending, History, RegisterAction, RegisterResult, WriteId};
+use crate::invariants::expiry::CLOCKS_WITHIN;
 use crate::invariants::{Invariant, Violation, seconds};
 
 /// Returns the first skipped plain write, and the first skipped conditional write of each register.
@@ -48,10 +49,9 @@ pub(super) fn check(history: &History, watch: &Watched) -> Vec<Violation> {
     let conditional = history.registers.iter().filter(|_| history.retries_are_exact).filter_map(|register| {
         let reports = reports_of(&register.key);
         register.operations.iter().filter(|operation| operation.started > watch.since).find_map(|operation| {
-            // A value with a TTL may have expired by the time of the poll. A write without a version is part of a
-            // batch of atomic updates, which is one state.
+            // A write without a version is part of a batch of atomic updates, which is one state.
             let (
-                RegisterAction::Write { expects: Some(_), value: Some(value), expires: None },
+                RegisterAction::Write { expects: Some(_), value: Some(value), expires },
                 &RegisterResult::Done(version @ 1..),
             ) = (&operation.action, &operation.result)
             else {
@@ -61,8 +61,16 @@ pub(super) fn check(history: &History, watch: &Watched) -> Vec<Violation> {
                 .iter()
                 .position(|report| version_of(history, report).is_some_and(|at| at.0 > version));
             let is_shown = reports.iter().any(|report| report.state.values.contains(value));
-            (!is_shown && !is_marked(reports, operation.started, past))
-                .then(|| violation(&register.key, (operation.started, operation.ended), value))
+            let may_have_expired = |expires: Moment| {
+                past.map(|past| reports[past].at).is_none_or(|passed| {
+                    passed + CLOCKS_WITHIN >= expires
+                        || !history.is_time_steady(&register.key, operation.started, passed)
+                })
+            };
+            (!is_shown
+                && !expires.is_some_and(may_have_expired)
+                && !is_marked(reports, operation.started, past))
+            .then(|| violation(&register.key, (operation.started, operation.ended), value))
         })
     });
     plain.into_iter().chain(conditional).collect()
