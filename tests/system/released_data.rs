@@ -308,3 +308,8 @@ fn cluster_of_format_13_opens_whole() {
 fn cluster_of_format_14_opens_whole() {
     cluster_opens_whole(14);
 }
+
+#[test]
+fn cluster_of_format_15_opens_whole() {
+    cluster_opens_whole(15);
+}
