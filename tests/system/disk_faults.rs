@@ -196,7 +196,7 @@ fn migration_starts_only_if_there_is_enough_space() {
 
     target.place.write("free", b"7000000");
     target.start(&[]);
-    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 14 "));
+    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 15 "));
     assert_eq!(target.run(&["list", "--count", "--deadline", "30s"]).ok().out.trim(), "800");
 }
 

@@ -175,7 +175,7 @@ impl Sample {
     fn check_directories(&self) {
         for member in self.client.members() {
             let data = self.lab.dir().join(member.entry.name.as_str()).join("data");
-            assert!(fs::read_to_string(data.join("format")).unwrap().starts_with("starling-data 14 "));
+            assert!(fs::read_to_string(data.join("format")).unwrap().starts_with("starling-data 15 "));
             // The other replicas would hide that a node has lost records.
             assert!(!data.join("corrupt-store").exists(), "{data:?}");
             let log = fs::read_to_string(data.with_file_name("log")).unwrap();
