@@ -9,9 +9,13 @@ use starling_sim::shrink::{RUNS_MAX, Shrunk, Size, shrink};
 use starling_sim::{Options, run_checked};
 
 /// Finds a run that detects the bug, and the invariant that it violates. For the bug `UnknownAsNotApplied`,
-/// only a violation of the `Outcomes` invariant counts, not the bug's indirect consequences.
+/// only a violation of the `Outcomes` invariant counts, not the bug's indirect consequences. Nor does a lost hint count for
+/// any bug, because that run cannot shrink to three nodes.
 fn failing(planted: Planted) -> (Options, Invariant) {
-    let is_it = |invariant| planted != Planted::UnknownAsNotApplied || invariant == Invariant::Outcomes;
+    let is_it = |invariant| match planted {
+        Planted::UnknownAsNotApplied => invariant == Invariant::Outcomes,
+        _ => invariant != Invariant::HintsDrain,
+    };
     let mut seeds =
         (12..60).map(|seed| Options { planted: Some(PlantMode::Alone(planted)), ..Options::new(seed) });
     let found = seeds.find_map(|options| {
