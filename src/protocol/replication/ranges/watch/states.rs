@@ -246,6 +246,8 @@ impl<'s, 'a> Sequence<'s, 'a> {
         if !versions.is_confirmed(record) {
             // A register's first state may include these increments, and they leave no marks.
             self.has_skipped |= record.is_counter() && !key.chosen.is_empty();
+            // GC may have removed the write, so that neither a later state nor the client's read shows it.
+            self.has_skipped |= versions.all().any(|(_, later)| later.epoch() > record.epoch());
             return;
         }
         let previous = self.state.clone();

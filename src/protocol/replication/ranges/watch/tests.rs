@@ -229,6 +229,14 @@ fn key_that_is_written_again_after_gc_needs_no_read() {
 }
 
 #[test]
+fn state_after_gc_is_marked_if_the_removed_write_was_not_confirmed() {
+    let none = &Record::default();
+    let deleted = &write(none, Actor(OWN.0), 1, PutKind::Delete);
+    let again = &put_via(B, none, 2).merged(&Record::promise(ballot(3), GcEpoch(1)));
+    assert_eq!(report(&[none; 3], &[(OWN, deleted), (B, again), (C, again)]), "...2 ?");
+}
+
+#[test]
 fn write_that_races_with_a_gc_round_is_not_missed() {
     let old = &put(&put(&Record::default(), 1), 2);
     let (certified, writing, marks_before) = (old.hash(b"k"), Vec::new(), WallTime(3));
