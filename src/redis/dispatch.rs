@@ -20,7 +20,7 @@ pub(crate) struct Dispatcher {
     pub(crate) has_quit: bool,
 }
 
-/// What any number of consecutive requests that were dropped would have done to the connection's state.
+/// The effect that a run of dropped requests would have had on the connection's state.
 #[derive(Default)]
 pub(crate) struct Dropped {
     ends_transaction: bool,

@@ -52,7 +52,7 @@ pub(super) struct Host {
     pub(super) copied: CopyState,
     /// When the latest process started.
     pub(super) started_at: Moment,
-    /// What the monotonic clock showed then.
+    /// The same moment on the monotonic clock.
     pub(super) started_monotonic: Moment,
     /// Whether the next sync fails.
     pub(super) sync_fails: bool,

@@ -44,7 +44,7 @@ pub struct Credentials {
     pub(super) cluster: KnownCluster,
 }
 
-/// What a client knows about its cluster before it connects. It refuses a node that differs in either.
+/// The cluster's name and id, if a client knows them before it connects. It refuses a node that differs in either.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownCluster {
     /// The name in the nodes' certificates.

@@ -298,7 +298,7 @@ impl SavedCluster {
     }
 }
 
-/// What the peer in a directory has stored about its cluster; nothing if there is no peer.
+/// The cluster name and id that the peer in a directory has stored; empty if there is no peer.
 fn of_peer(data: &Path) -> KnownCluster {
     let text = small_file::read_to_string(&data.join(PEER_FILE)).unwrap_or_default();
     let settings: toml::Table = text.parse().unwrap_or_default();

@@ -42,7 +42,7 @@ impl Format {
     }
 }
 
-/// What backslashes mean in tab-separated text.
+/// The meaning of backslashes in tab-separated text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Escapes {
     Decode,

@@ -152,7 +152,7 @@ struct LayoutArgs {
     /// UTF-16 with a byte-order mark]
     #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
     encoding: Option<Encoding>,
-    /// What backslashes mean in tab-separated text [default: refuse lines that may have escapes]
+    /// How to read backslashes in tab-separated text [default: refuse lines that may have escapes]
     #[arg(long)]
     escapes: Option<Escapes>,
     /// Remove white space around keys and values

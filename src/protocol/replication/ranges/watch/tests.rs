@@ -72,7 +72,7 @@ fn report_with_steady(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, 
     case.report()
 }
 
-/// What a poll has found out about one key.
+/// A poll's findings about one key.
 struct Case {
     records: KeyRecords,
     logs: Logs,

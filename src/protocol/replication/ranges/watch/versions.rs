@@ -1,4 +1,4 @@
-//! What the logs prove about the writes to one key.
+//! Finds out which of the logged writes to one key a watch can report.
 //!
 //! Each replica logs each write at a different time, and repairs log old states again. A logged record counts
 //! as *news* unless a majority of the replicas already had it at the cursor. The records at the cursor merge to the
@@ -35,7 +35,7 @@ pub(super) struct KeyRecords {
     pub(super) later_votes: Vec<(NodeId, Ballot)>,
 }
 
-/// What a poll knows about the members' logs, for all keys.
+/// The facts about the members' logs that hold for all keys of a poll.
 #[derive(Debug, Default)]
 pub(super) struct Logs {
     pub(super) now: WallTime,
