@@ -171,7 +171,7 @@ impl Operation for Read {
     type Output = ReadAnswer;
 
     fn request(&self, _attempt: u32) -> Request {
-        Request::Read(self.clone())
+        Request::from(self.clone())
     }
 
     fn interpret(&mut self, answer: Answer) -> Interpretation<ReadAnswer> {

@@ -36,6 +36,7 @@ pub mod link;
 pub mod local_record;
 pub mod peer;
 mod problem;
+mod request;
 pub mod ring;
 pub mod ring_request;
 pub mod run_history;

@@ -7,7 +7,7 @@ use starling_core::config::NodeConfig;
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::version::VersionedRing;
-use starling_core::wire::client::Request;
+use starling_core::wire::client::{KeyRequest, Request};
 use starling_core::wire::peer::PeerMessage;
 
 use starling_storage::op::DiskReply;
@@ -52,13 +52,15 @@ pub enum Input {
 impl Input {
     /// Shortens a request's deadline, and keeps the wait from looking like an error in the client's clock.
     pub fn account_for_wait(&mut self, waited: Duration) {
-        if let Input::Client { deadline_ms, request, .. }
-        | Input::Peer { message: PeerMessage::Forward { deadline_ms, ask: request, .. }, .. } = self
+        if let Input::Client { deadline_ms, .. }
+        | Input::Peer { message: PeerMessage::Forward { deadline_ms, .. }, .. } = self
         {
             *deadline_ms = deadline_ms.saturating_sub(waited.as_millis().try_into().unwrap_or(u32::MAX));
-            if let Request::Write(write) = request {
-                write.sent = write.sent.map(|sent| sent.plus(waited));
-            }
+        }
+        if let Input::Client { request: Request::Key(KeyRequest::Write(write)), .. }
+        | Input::Peer { message: PeerMessage::Forward { ask: KeyRequest::Write(write), .. }, .. } = self
+        {
+            write.sent = write.sent.map(|sent| sent.plus(waited));
         }
     }
 }

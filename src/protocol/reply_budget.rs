@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{DirectRead, Replace, Request};
+use starling_core::wire::client::{DirectRead, KeyRequest, NodeRequest, Replace, Request};
 use starling_core::wire::direct_read::Skipped;
 use starling_core::wire::frame::LARGE_BYTES;
 
@@ -108,15 +108,17 @@ impl ReplyBudget {
         let Input::Client { session, id, deadline_ms, ref mut request } = input else { return Some(input) };
         let timeout = Duration::from_millis(deadline_ms.into());
         let (bytes, timeout) = match request {
-            Request::Read(read) if !read.context_only => (record_bytes(&read.key), timeout),
-            Request::DirectRead(read) if read.wants_values => match read.lone_key() {
+            Request::Key(KeyRequest::Read(read)) if !read.context_only => (record_bytes(&read.key), timeout),
+            Request::Node(NodeRequest::DirectRead(read)) if read.wants_values => match read.lone_key() {
                 Some(key) => (record_bytes(key), DIRECT_WAIT_MAX),
                 None => {
                     self.reserve_for_vector(session, id, read, record_bytes);
                     return Some(input);
                 }
             },
-            Request::Write(write) if write.mutation.as_replace().is_some_and(Replace::is_fetch) => {
+            Request::Key(KeyRequest::Write(write))
+                if write.mutation.as_replace().is_some_and(Replace::is_fetch) =>
+            {
                 (record_bytes(&write.key), timeout)
             }
             _ => return Some(input),
@@ -246,7 +248,7 @@ mod tests {
     const START: Moment = Moment(0);
 
     fn read(session: u64, id: u64) -> Input {
-        let request = Request::Read(Read::new("k".into(), Level::One));
+        let request = Request::from(Read::new("k".into(), Level::One));
         Input::Client { session: SessionId(session), id, deadline_ms: 500, request }
     }
 
@@ -283,10 +285,13 @@ mod tests {
     fn vector_reserves_room_for_its_large_keys_and_never_waits() {
         let skipped = |budget: &mut ReplyBudget| {
             let read = DirectRead::new(["100", "20000", "40000"].map(Bytes::from), true, true);
-            let request = Request::DirectRead(read);
+            let request = Request::from(read);
             let input = Input::Client { session: SessionId(1), id: 500, deadline_ms: 500, request };
             let admitted = budget.admit(input, |key| str::from_utf8(key).unwrap().parse().unwrap(), START);
-            let Some(Input::Client { request: Request::DirectRead(read), .. }) = admitted else { panic!() };
+            let Some(Input::Client { request: Request::Node(NodeRequest::DirectRead(read)), .. }) = admitted
+            else {
+                panic!()
+            };
             Vec::from_iter(read.keys.iter().map(|asked| asked.skipped))
         };
         let mut budget = ReplyBudget::default();

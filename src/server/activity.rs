@@ -11,7 +11,9 @@ use bytes::Bytes;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::activity::{Activity, SlowRequest};
-use starling_core::wire::client::{Answer, Code, Outcome, Request, value_bytes};
+use starling_core::wire::client::{
+    Answer, Code, KeyRequest, NodeRequest, Outcome, RangeRequest, Request, value_bytes,
+};
 use starling_core::wire::direct_read::DirectKey;
 use starling_transport::meter::Meter;
 
@@ -62,14 +64,18 @@ impl RequestTracker {
     pub(super) fn begin(&mut self, id: ClientRequestId, request: &Request, now: Moment) {
         let Some(operation) = Operation::of(request) else { return };
         let (key, bytes) = match request {
-            Request::Read(read) => (Some(read.key.clone()), 0),
-            Request::Write(write) => (Some(write.key.clone()), write.mutation.value_bytes()),
-            Request::Insert(insert) => {
+            Request::Key(KeyRequest::Read(read)) => (Some(read.key.clone()), 0),
+            Request::Key(KeyRequest::Write(write)) => (Some(write.key.clone()), write.mutation.value_bytes()),
+            Request::Range(RangeRequest::Insert(insert)) => {
                 (None, insert.entries.iter().map(|(key, mutation)| key.len() + mutation.value_bytes()).sum())
             }
             _ => (None, 0),
         };
-        let vector = if let Request::DirectRead(read) = request { read.keys.clone() } else { Vec::new() };
+        let vector = if let Request::Node(NodeRequest::DirectRead(read)) = request {
+            read.keys.clone()
+        } else {
+            Vec::new()
+        };
         let (began, waited_for, explain_after) = (now, None, OVERDUE);
         self.in_flight
             .insert(id, InFlight { operation, began, key, vector, bytes, waited_for, explain_after });

@@ -8,7 +8,7 @@ use starling_core::codec;
 use starling_core::wire::access::AccessRequest;
 use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFaultSource, ClientFrame, Code,
-    Direction, Problem, Request,
+    Direction, KeyRequest, NodeRequest, Problem, RangeRequest, Request, ServerRequest,
 };
 use starling_core::wire::direct_read::Skipped;
 use starling_protocol::input::Input;
@@ -99,7 +99,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 answer(&sender, refusal.id, refusal.answer);
                 continue;
             };
-            if let Request::DirectRead(read) = &mut request {
+            if let Request::Node(NodeRequest::DirectRead(read)) = &mut request {
                 // The other keys may be of other callers. The client asks a coordinator next, which gives the reason.
                 read.skip(Skipped::Declined, |key| !scope.contains(key));
             }
@@ -115,23 +115,29 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     Answer::Refused(Problem::new(Code::Forbidden, message))
                 }
                 (_, request) if !is_in_scope(&request, &scope) => Answer::Refused(scope.refusal()),
-                (_, Request::Admin(request)) => admin.handle(request),
-                (_, Request::SetClientFaults(source)) => {
-                    admin.set_client_faults(source, driver.client_faults())
-                }
-                (_, Request::Activity(request)) => {
-                    Answer::Activity(Box::new(driver.activity(request, role == Role::Admin).await))
-                }
-                (_, Request::Access(request)) => access::handle(&driver, &sender, *request).await,
-                (_, Request::Relay(relay)) => {
-                    let (answered, sender) = (relay::ask(&driver, relay), sender.clone());
-                    async_std::task::spawn(async move { answer(&sender, id, answered.await) });
-                    continue;
-                }
-                (_, Request::Releases) => Answer::Releases(driver.releases()),
-                (_, Request::Settings) => Answer::Settings(driver.settings()),
+                (_, Request::Server(request)) => match request {
+                    ServerRequest::Admin(request) => admin.handle(request),
+                    ServerRequest::SetClientFaults(source) => {
+                        admin.set_client_faults(source, driver.client_faults())
+                    }
+                    ServerRequest::Activity(request) => {
+                        Answer::Activity(Box::new(driver.activity(request, role == Role::Admin).await))
+                    }
+                    ServerRequest::Access(request) => access::handle(&driver, &sender, *request).await,
+                    ServerRequest::Relay(relay) => {
+                        let (answered, sender) = (relay::ask(&driver, relay), sender.clone());
+                        async_std::task::spawn(async move { answer(&sender, id, answered.await) });
+                        continue;
+                    }
+                    ServerRequest::Releases => Answer::Releases(driver.releases()),
+                    ServerRequest::Settings => Answer::Settings(driver.settings()),
+                },
                 (_, request) => {
-                    if let (Some(port), Request::Write(_) | Request::Insert(_)) = (fault_port, &request) {
+                    if let (
+                        Some(port),
+                        Request::Key(KeyRequest::Write(_)) | Request::Range(RangeRequest::Insert(_)),
+                    ) = (fault_port, &request)
+                    {
                         match client_faults::ask(port).await {
                             Some(ClientFault::LoseRequest) => continue,
                             Some(fault) => driver.inject_into_reply(session, id, fault),
@@ -161,50 +167,45 @@ fn answer(sender: &LinkSender, id: u64, answer: Answer) {
 /// The lowest role that may send this request.
 fn required_role(request: &Request) -> Role {
     match request {
-        Request::Read(_)
-        | Request::Explain { .. }
-        | Request::Topology
-        | Request::Status
-        | Request::Releases
-        | Request::Activity(_)
-        | Request::Settings
-        | Request::DirectRead(_)
-        | Request::ReadLocal(_)
-        | Request::PollChanges(_)
-        | Request::ListKeys(_) => Role::Reader,
-        Request::Write(_) | Request::Insert(_) => Role::Writer,
-        Request::Ring(request) if request.is_question() => Role::Reader,
-        Request::Access(request) if **request == AccessRequest::Show => Role::Reader,
-        Request::Relay(relay) => required_role(&relay.question.clone().into()),
-        Request::Ring(_) | Request::Access(_) | Request::Admin(_) | Request::SetClientFaults(_) => {
-            Role::Admin
-        }
+        Request::Key(KeyRequest::Write(_)) | Request::Range(RangeRequest::Insert(_)) => Role::Writer,
+        Request::Key(KeyRequest::Read(_) | KeyRequest::Explain { .. })
+        | Request::Range(RangeRequest::ListKeys(_) | RangeRequest::PollChanges(_)) => Role::Reader,
+        Request::Node(request) => match request {
+            NodeRequest::Ring(request) if request.is_question() => Role::Reader,
+            NodeRequest::Ring(_) => Role::Admin,
+            NodeRequest::Topology
+            | NodeRequest::Status
+            | NodeRequest::ReadLocal(_)
+            | NodeRequest::DirectRead(_) => Role::Reader,
+        },
+        Request::Server(request) => match request {
+            ServerRequest::Releases | ServerRequest::Activity(_) | ServerRequest::Settings => Role::Reader,
+            ServerRequest::Access(request) if **request == AccessRequest::Show => Role::Reader,
+            ServerRequest::Relay(relay) => required_role(&relay.question.clone().into()),
+            ServerRequest::Access(_) | ServerRequest::Admin(_) | ServerRequest::SetClientFaults(_) => {
+                Role::Admin
+            }
+        },
     }
 }
 
 /// Whether the request concerns only keys in the scope.
 fn is_in_scope(request: &Request, scope: &Scope) -> bool {
     match request {
-        Request::Read(read) => scope.contains(&read.key),
-        Request::DirectRead(read) => {
-            read.keys.iter().all(|asked| asked.skipped.is_some() || scope.contains(&asked.key))
-        }
-        Request::ReadLocal(read) => scope.contains(&read.key),
-        Request::Explain { key } => scope.contains(key),
-        Request::Write(write) => scope.contains(&write.key),
-        Request::Insert(insert) => insert.entries.iter().all(|(key, _)| scope.contains(key)),
-        Request::PollChanges(poll) => scope.contains(&poll.prefix),
-        Request::ListKeys(list) => scope.contains_range(&list.range),
-        Request::Topology
-        | Request::Status
-        | Request::Releases
-        | Request::Activity(_)
-        | Request::Settings
-        | Request::Ring(_)
-        | Request::Access(_)
-        | Request::Relay(_)
-        | Request::SetClientFaults(_)
-        | Request::Admin(_) => true,
+        Request::Key(request) => scope.contains(request.key()),
+        Request::Range(request) => match request {
+            RangeRequest::Insert(insert) => insert.entries.iter().all(|(key, _)| scope.contains(key)),
+            RangeRequest::PollChanges(poll) => scope.contains(&poll.prefix),
+            RangeRequest::ListKeys(list) => scope.contains_range(&list.range),
+        },
+        Request::Node(request) => match request {
+            NodeRequest::DirectRead(read) => {
+                read.keys.iter().all(|asked| asked.skipped.is_some() || scope.contains(&asked.key))
+            }
+            NodeRequest::ReadLocal(read) => scope.contains(&read.key),
+            NodeRequest::Topology | NodeRequest::Status | NodeRequest::Ring(_) => true,
+        },
+        Request::Server(_) => true,
     }
 }
 

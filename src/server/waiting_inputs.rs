@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::time::Moment;
-use starling_core::wire::client::{DirectRead, Request};
+use starling_core::wire::client::{DirectRead, KeyRequest, NodeRequest, Request};
 use starling_core::wire::direct_read::{self, Skipped};
 use starling_core::wire::peer::PeerMessage;
 use starling_disk::{Disk, Wanted};
@@ -61,7 +61,7 @@ impl WaitingInputs {
         if self.is_closed {
             return Some(input);
         }
-        if let Input::Client { request: Request::DirectRead(read), .. } = &mut input
+        if let Input::Client { request: Request::Node(NodeRequest::DirectRead(read)), .. } = &mut input
             && (2..=direct_read::KEYS_MAX).contains(&read.keys.len())
         {
             let wanted = wanted_by(read);
@@ -141,13 +141,14 @@ impl WaitingInputs {
 /// The record that the node will read for a request about one key.
 fn needed_record(input: &Input) -> Option<(&Bytes, Wanted)> {
     match input {
-        Input::Client { request, .. }
+        Input::Client { request: Request::Key(request), .. }
         | Input::Peer { message: PeerMessage::Forward { ask: request, .. }, .. } => match request {
-            Request::Write(write) => Some((&write.key, Wanted::Record)),
-            Request::Read(read) => Some((&read.key, Wanted::Record)),
-            Request::DirectRead(read) => Some((read.lone_key()?, wanted_by(read))),
-            _ => None,
+            KeyRequest::Write(_) | KeyRequest::Read(_) => Some((request.key(), Wanted::Record)),
+            KeyRequest::Explain { .. } => None,
         },
+        Input::Client { request: Request::Node(NodeRequest::DirectRead(read)), .. } => {
+            Some((read.lone_key()?, wanted_by(read)))
+        }
         Input::Peer { message, .. } => match message {
             PeerMessage::Fetch { key, known: Some(_), .. } => Some((key, Wanted::Hash)),
             PeerMessage::Fetch { key, .. }
@@ -165,7 +166,7 @@ fn wanted_by(read: &DirectRead) -> Wanted {
 
 fn value_bytes(input: &Input) -> usize {
     match input {
-        Input::Client { request, .. }
+        Input::Client { request: Request::Key(request), .. }
         | Input::Peer { message: PeerMessage::Forward { ask: request, .. }, .. } => request.field_lengths().1,
         Input::Peer {
             message: PeerMessage::Replicate { record, .. } | PeerMessage::Hint { record, .. },
@@ -189,7 +190,7 @@ mod tests {
     const START: Moment = Moment(0);
 
     fn read(id: u64, deadline_ms: u32) -> Input {
-        let request = Request::DirectRead(DirectRead::new([LOAD.0], true, false));
+        let request = Request::from(DirectRead::new([LOAD.0], true, false));
         Input::Client { session: SessionId(1), id, deadline_ms, request }
     }
 
@@ -226,7 +227,7 @@ mod tests {
             session: SessionId(1),
             id: 1,
             deadline_ms: 1_000,
-            request: Request::DirectRead(read),
+            request: Request::Node(NodeRequest::DirectRead(read)),
         };
         let admitted = waiting.admit(input(vector.clone()), &mut disk, START);
         vector.keys[0].skipped = Some(Skipped::Later);

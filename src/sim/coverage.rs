@@ -1,7 +1,7 @@
 //! The coverage matrix of operation kinds and fragile states. Most bugs show only in one such combination, so a
 //! combination that few seeds reach is a blind spot.
 
-use starling_core::wire::client::{Mutation, Request};
+use starling_core::wire::client::{KeyRequest, Mutation, NodeRequest, RangeRequest, Request};
 
 /// A kind of client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,17 +77,19 @@ pub fn is_meaningful((kind, state): Cell) -> bool {
 impl OperationKind {
     pub(crate) fn of(request: &Request) -> Option<OperationKind> {
         Some(match request {
-            Request::Read(_) | Request::DirectRead(_) => OperationKind::Read,
-            Request::Write(write) => match &write.mutation {
+            Request::Key(KeyRequest::Read(_)) | Request::Node(NodeRequest::DirectRead(_)) => {
+                OperationKind::Read
+            }
+            Request::Key(KeyRequest::Write(write)) => match &write.mutation {
                 Mutation::Increment { .. } => OperationKind::Increment,
                 Mutation::Map(_) => OperationKind::MapEdit,
                 mutation if mutation.is_conditional() => OperationKind::Cas,
                 mutation if mutation.value().is_some() => OperationKind::Put,
                 _ => OperationKind::Delete,
             },
-            Request::Insert(_) => OperationKind::Insert,
-            Request::ListKeys(_) => OperationKind::Listing,
-            Request::PollChanges(_) => OperationKind::Watch,
+            Request::Range(RangeRequest::Insert(_)) => OperationKind::Insert,
+            Request::Range(RangeRequest::ListKeys(_)) => OperationKind::Listing,
+            Request::Range(RangeRequest::PollChanges(_)) => OperationKind::Watch,
             _ => return None,
         })
     }

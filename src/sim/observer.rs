@@ -24,7 +24,7 @@ use starling_core::causality::{Applied, Change, Compact, Dot, OperationId, Recor
 use starling_core::id::{Lsn, NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::client::{Answer, KeyRequest, RangeRequest, Request};
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
 use starling_storage::op::{DiskReply, DiskRequest, MetaKey, Stored, Ticket};
@@ -174,16 +174,23 @@ impl Observer {
         match input {
             Input::Disk(reply) => self.disk_replied(host, now, reply, dots),
             Input::Client { session, id, request, .. } => {
-                if let Request::Write(write) = request {
+                if let Request::Key(KeyRequest::Write(write)) = request {
                     self.hosts[host].expected_writes.asked(write.operation);
                 }
-                if let Request::Insert(insert) = request {
+                if let Request::Range(RangeRequest::Insert(insert)) = request {
                     self.insert_requested(host, (*session, *id), insert);
                 }
-                self.hosts[host].reads.asked(Origin::Client(*session, *id), request, self.replica_count, now);
+                if let Request::Key(request) = request {
+                    self.hosts[host].reads.asked(
+                        Origin::Client(*session, *id),
+                        request,
+                        self.replica_count,
+                        now,
+                    );
+                }
             }
             Input::Peer { from, message: PeerMessage::Forward { request, ask, .. } } => {
-                if let Request::Write(write) = ask {
+                if let KeyRequest::Write(write) = ask {
                     self.hosts[host].expected_writes.asked_by(
                         *from,
                         *request,
@@ -324,7 +331,7 @@ impl Observer {
         match message {
             PeerMessage::Fetch { request, key, .. } => self.hosts[host].reads.fetches(*request, key),
             PeerMessage::Replicate { request, key, .. } => self.hosts[host].reads.replicates(*request, key),
-            PeerMessage::Forward { request, ask: Request::Write(write), .. } => {
+            PeerMessage::Forward { request, ask: KeyRequest::Write(write), .. } => {
                 if let Some(evidence) = self.hosts[host].expected_writes.forwarded(*request, write.operation)
                 {
                     self.report(Invariant::RepairOnlyAdds, host, &write.key, (now, now), &evidence);

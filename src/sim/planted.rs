@@ -30,7 +30,7 @@ use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::boot::{BootClaim, LogProgress};
-use starling_core::wire::client::{Answer, Health, Outcome, Request};
+use starling_core::wire::client::{Answer, Health, KeyRequest, Outcome, Request};
 use starling_core::wire::digest_read::Equal;
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::peer::{PeerMessage, Purpose};
@@ -220,11 +220,15 @@ impl BugInjector {
     /// Called before a client sends a request.
     pub(super) fn alter_request(&mut self, mut request: Request) -> Request {
         match &mut request {
-            Request::Write(write) if self.is(Planted::RetryIsANewPut) && write.attempt > 1 => {
+            Request::Key(KeyRequest::Write(write))
+                if self.is(Planted::RetryIsANewPut) && write.attempt > 1 =>
+            {
                 write.attempt = 1;
                 write.operation.nonce = self.rng.bits();
             }
-            Request::Read(read) if self.is(Planted::AtomicInNameOnly) => read.atomic = Some(false),
+            Request::Key(KeyRequest::Read(read)) if self.is(Planted::AtomicInNameOnly) => {
+                read.atomic = Some(false)
+            }
             _ => {}
         }
         request
@@ -318,12 +322,12 @@ impl BugInjector {
                 let epoch = GcEpoch(u64::MAX);
                 Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record, purpose })
             }
-            PeerMessage::Forward { request, deadline_ms, ask: Request::Write(mut write) }
+            PeerMessage::Forward { request, deadline_ms, ask: KeyRequest::Write(mut write) }
                 if self.is(Planted::PutCoordinatedTwice) =>
             {
                 // The next coordinator treats it as a new put.
                 write.operation = OperationId { nonce: self.rng.bits(), ..write.operation };
-                Some(PeerMessage::Forward { request, deadline_ms, ask: Request::Write(write) })
+                Some(PeerMessage::Forward { request, deadline_ms, ask: KeyRequest::Write(write) })
             }
             PeerMessage::Gossip(gossip) if self.is(Planted::DeadForgotten) => {
                 let members = sender.membership();

@@ -11,7 +11,9 @@ use starling_core::causality::{Record, Sibling};
 use starling_core::id::RequestId;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::AntiEntropyMessage;
-use starling_core::wire::client::{self, Answer, Mutation, Outcome, Request};
+use starling_core::wire::client::{
+    self, Answer, KeyRequest, Mutation, NodeRequest, Outcome, RangeRequest, Request,
+};
 use starling_core::wire::direct_read::{Held, Skipped};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
@@ -132,7 +134,7 @@ pub(super) fn key_of(message: &PeerMessage) -> Option<&Bytes> {
         PeerMessage::Insert(InsertMessage::Replicate { records, .. }) => {
             records.first().map(|item| &item.key)
         }
-        PeerMessage::Forward { ask, .. } => key_of_request(ask),
+        PeerMessage::Forward { ask, .. } => Some(ask.key()),
         _ => None,
     }
 }
@@ -140,24 +142,10 @@ pub(super) fn key_of(message: &PeerMessage) -> Option<&Bytes> {
 /// The key that a request concerns, if any.
 pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
     match request {
-        Request::Write(write) => Some(&write.key),
-        Request::Read(read) => Some(&read.key),
-        Request::DirectRead(read) => read.keys.first().map(|asked| &asked.key),
-        Request::Explain { key } => Some(key),
-        Request::Insert(insert) => insert.entries.first().map(|(key, _)| key),
-        Request::Topology
-        | Request::Status
-        | Request::Admin(_)
-        | Request::Releases
-        | Request::Ring(_)
-        | Request::ListKeys(_)
-        | Request::ReadLocal(_)
-        | Request::PollChanges(_)
-        | Request::SetClientFaults(_)
-        | Request::Activity(_)
-        | Request::Access(_)
-        | Request::Relay(_)
-        | Request::Settings => None,
+        Request::Key(request) => Some(request.key()),
+        Request::Node(NodeRequest::DirectRead(read)) => read.keys.first().map(|asked| &asked.key),
+        Request::Range(RangeRequest::Insert(insert)) => insert.entries.first().map(|(key, _)| key),
+        Request::Range(_) | Request::Node(_) | Request::Server(_) => None,
     }
 }
 
@@ -201,7 +189,7 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
         PeerMessage::Equal(equal) => format!("fetched{} same hash", number(equal.request)),
         PeerMessage::Refused { request, reason } => format!("refused{} {reason:?}", number(*request)),
         PeerMessage::Forward { request, ask, .. } => {
-            format!("forward{} {}", number(*request), show_request(ask))
+            format!("forward{} {}", number(*request), show_request(&ask.clone().into()))
         }
         PeerMessage::Forwarded { request, answer, .. } => {
             format!("forwarded{} {}", number(*request), show_answer(answer))
@@ -336,28 +324,30 @@ fn show_write(write: &client::Write) -> String {
 
 pub(super) fn show_request(request: &Request) -> String {
     match request {
-        Request::Write(write) => show_write(write),
-        Request::Read(read) => {
+        Request::Key(KeyRequest::Write(write)) => show_write(write),
+        Request::Key(KeyRequest::Read(read)) => {
             let atomic = read.atomic.map_or("", |atomic| if atomic { ", atomic" } else { ", atomic=false" });
             let what = if read.context_only { "the context of " } else { "" };
             format!("get {what}{} r={}{atomic}", show_key(&read.key), show_level(read.r))
         }
-        Request::Insert(insert) => {
+        Request::Range(RangeRequest::Insert(insert)) => {
             let entries = insert.entries.iter().map(|(key, mutation)| {
                 let value = mutation.value().map_or("deleted".to_owned(), |value| show_key(value));
                 format!(" {} {value}{},", show_key(key), mutation.context().map_or("", |_| " with a context"))
             });
             format!("insert{} w={}", String::from_iter(entries), show_level(insert.w))
         }
-        Request::DirectRead(read) => {
+        Request::Node(NodeRequest::DirectRead(read)) => {
             format!(
                 "get {} directly, {}",
                 Vec::from_iter(read.keys.iter().map(|asked| show_key(&asked.key))).join(", "),
                 if read.wants_values { "values" } else { "hash" }
             )
         }
-        Request::Explain { key } => format!("explain {}", show_key(key)),
-        other => format!("{other:?}"),
+        Request::Key(KeyRequest::Explain { key }) => format!("explain {}", show_key(key)),
+        Request::Range(other) => format!("{other:?}"),
+        Request::Node(other) => format!("{other:?}"),
+        Request::Server(other) => format!("{other:?}"),
     }
 }
 

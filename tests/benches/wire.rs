@@ -88,10 +88,10 @@ fn main() {
     let equal = Equal { request, hash, raised: epoch, committed: epoch, progress, time: None };
 
     println!("{:<14}{:>19}{:>19}", "encode+decode", "bincode", "MessagePack");
-    compare("put", &ask(Request::Write(write)));
+    compare("put", &ask(Request::from(write)));
     compare("stored", &PeerMessage::Stored { request, entry: dot.at, progress, time: None });
     compare("put response", &answer(Answer::Written(written)));
-    compare("get", &ask(Request::Read(Read::new(key, Level::Majority))));
+    compare("get", &ask(Request::from(Read::new(key, Level::Majority))));
     compare("fetch", &fetch);
     compare("equal", &PeerMessage::Equal(equal));
     compare("get response", &answer(Answer::Read(read)));

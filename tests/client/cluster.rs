@@ -191,7 +191,9 @@ fn topology_of_another_cluster_is_ignored() {
 #[test]
 fn node_with_another_name_at_a_known_address_is_refused() {
     let cluster = Cluster::start(1, |node, frame| match frame.request {
-        Request::Relay(_) => Reaction::Answer(Answer::Refused(Problem::new(Code::Unavailable, "no link"))),
+        Request::Server(ServerRequest::Relay(_)) => {
+            Reaction::Answer(Answer::Refused(Problem::new(Code::Unavailable, "no link")))
+        }
         _ => Reaction::Answer(status(node)),
     });
     let address = cluster.address(0);
@@ -207,12 +209,14 @@ fn node_with_another_name_at_a_known_address_is_refused() {
 #[test]
 fn queries_and_admin_requests_go_to_the_named_node() {
     let cluster = Cluster::start(3, |node, frame| match &frame.request {
-        Request::Status => Reaction::Answer(status(node)),
-        Request::Admin(AdminRequest::ListFaults) => {
+        Request::Node(NodeRequest::Status) => Reaction::Answer(status(node)),
+        Request::Server(ServerRequest::Admin(AdminRequest::ListFaults)) => {
             Reaction::Answer(Answer::Admin(AdminAnswer::Faults(vec![])))
         }
-        Request::Admin(AdminRequest::Stop) => Reaction::HangUp,
-        Request::Admin(_) => Reaction::Answer(refused(Code::Forbidden, "not without --faults")),
+        Request::Server(ServerRequest::Admin(AdminRequest::Stop)) => Reaction::HangUp,
+        Request::Server(ServerRequest::Admin(_)) => {
+            Reaction::Answer(refused(Code::Forbidden, "not without --faults"))
+        }
         other => panic!("{other:?}"),
     });
     let client = cluster.client();
@@ -225,7 +229,14 @@ fn queries_and_admin_requests_go_to_the_named_node() {
     assert!(matches!(admin(AdminRequest::ClearFaults), Err(AdminError::NotDone(_))));
     assert!(matches!(admin(AdminRequest::Stop), Err(AdminError::Unknown(_))));
     assert!(matches!(block_on(client.status(&name("n7"))), Err(AskError::NoSuchNode(_))));
-    assert_eq!(cluster.seen().iter().filter(|(_, f)| matches!(f.request, Request::Admin(_))).count(), 3);
+    assert_eq!(
+        cluster
+            .seen()
+            .iter()
+            .filter(|(_, f)| matches!(f.request, Request::Server(ServerRequest::Admin(_))))
+            .count(),
+        3
+    );
 }
 
 #[test]

@@ -38,14 +38,22 @@ impl Setup {
         let cluster =
             Cluster::start(3, move |node, frame| match (&frame.request, script.lock().unwrap()[node]) {
                 (_, Replica::IsSilent) => Reaction::Silence,
-                (Request::DirectRead(read), Replica::Has(hash)) => Reaction::Answer(reply(node, hash, read)),
-                (Request::DirectRead(read), Replica::IsSlow) => Reaction::Later(SHORT, reply(node, 1, read)),
-                (Request::DirectRead(_), Replica::Declines) => Reaction::Answer(Answer::Direct(None)),
-                (Request::DirectRead(_), Replica::HangsUp) => Reaction::HangUp,
-                (Request::Read(read), _) if ["k", "map", "stale"].iter().any(|key| read.key == key) => {
+                (Request::Node(NodeRequest::DirectRead(read)), Replica::Has(hash)) => {
+                    Reaction::Answer(reply(node, hash, read))
+                }
+                (Request::Node(NodeRequest::DirectRead(read)), Replica::IsSlow) => {
+                    Reaction::Later(SHORT, reply(node, 1, read))
+                }
+                (Request::Node(NodeRequest::DirectRead(_)), Replica::Declines) => {
+                    Reaction::Answer(Answer::Direct(None))
+                }
+                (Request::Node(NodeRequest::DirectRead(_)), Replica::HangsUp) => Reaction::HangUp,
+                (Request::Key(KeyRequest::Read(read)), _)
+                    if ["k", "map", "stale"].iter().any(|key| read.key == key) =>
+                {
                     Reaction::Answer(value("coordinated"))
                 }
-                (Request::Read(read), _) if read.key == "refused" => {
+                (Request::Key(KeyRequest::Read(read)), _) if read.key == "refused" => {
                     Reaction::Answer(refused(Code::Unavailable, "cut off"))
                 }
                 _ => Reaction::Silence,
@@ -88,10 +96,10 @@ impl Setup {
             let mut vectors = Vec::new();
             for (_, frame) in self.cluster.seen().drain(before..) {
                 match frame.request {
-                    Request::DirectRead(read) if read.wants_values => {
+                    Request::Node(NodeRequest::DirectRead(read)) if read.wants_values => {
                         vectors.push(Vec::from_iter(read.keys.into_iter().map(|asked| asked.key)));
                     }
-                    Request::Read(read) if read.key == "k" => return None,
+                    Request::Key(KeyRequest::Read(read)) if read.key == "k" => return None,
                     _ => {}
                 }
             }
@@ -102,7 +110,8 @@ impl Setup {
     /// Like [`Setup::watch`], but repeats the read until it is sent directly. On a busy machine, the replicas can seem
     /// too far apart for that.
     fn watch_direct(&self, get: impl Fn() -> Get) -> Watched {
-        let is_direct = |(_, request): &(usize, Request)| matches!(request, Request::DirectRead(_));
+        let is_direct =
+            |(_, request): &(usize, Request)| matches!(request, Request::Node(NodeRequest::DirectRead(_)));
         poll("a direct read", || {
             Some(self.watch(get())).filter(|(_, requests)| requests.iter().any(is_direct))
         })
@@ -141,7 +150,7 @@ fn one_replica_sends_the_values_and_another_the_hash() {
     let reading = reading.unwrap();
     assert_eq!(reading.values(), ["direct"]);
     let role = |(node, request): &(usize, Request)| match request {
-        Request::DirectRead(read) => (read.wants_values, NodeId(*node as u64 + 1)),
+        Request::Node(NodeRequest::DirectRead(read)) => (read.wants_values, NodeId(*node as u64 + 1)),
         other => panic!("{other:?}"),
     };
     let [(false, other), (true, sender)] =
@@ -160,13 +169,13 @@ fn only_majority_reads_are_direct() {
     for get in [get().coordinated(), get().r(Level::One), get().r(Level::All), get().attempts(1)] {
         let (reading, requests) = setup.watch(get);
         assert_eq!(reading.unwrap().values(), ["coordinated"]);
-        assert!(matches!(requests[..], [(_, Request::Read(_))]), "{requests:?}");
+        assert!(matches!(requests[..], [(_, Request::Key(KeyRequest::Read(_)))]), "{requests:?}");
     }
     assert_eq!(setup.watch_direct(|| get().r(Level::Count(2))).0.unwrap().values(), ["direct"]);
     let (reading, requests) = setup.watch_direct(|| get().atomic());
     assert_eq!(reading.unwrap().values(), ["direct"]);
     assert!(
-        matches!(&requests[..], [(_, Request::DirectRead(a)), (_, Request::DirectRead(b))] if a.atomic && b.atomic)
+        matches!(&requests[..], [(_, Request::Node(NodeRequest::DirectRead(a))), (_, Request::Node(NodeRequest::DirectRead(b)))] if a.atomic && b.atomic)
     );
 }
 
@@ -204,7 +213,7 @@ fn direct_reads_back_off_when_replicas_decline() {
         read(setup.get());
         let (reading, requests) = setup.watch(setup.get());
         assert_eq!(reading.unwrap().values(), ["coordinated"]);
-        matches!(requests[..], [(_, Request::Read(_))]).then_some(())
+        matches!(requests[..], [(_, Request::Key(KeyRequest::Read(_)))]).then_some(())
     });
     setup.set([Replica::Has(1); 3]);
     poll("direct reads again", || (read(setup.get()).values() == ["direct"]).then_some(()));
@@ -214,8 +223,9 @@ fn direct_reads_back_off_when_replicas_decline() {
 fn fallback_read_avoids_the_silent_replica() {
     let setup = Setup::new(Duration::from_millis(250));
     setup.set([Replica::IsSilent, Replica::Has(1), Replica::Has(1)]);
-    let is_direct_to_silent =
-        |(node, request): &(usize, Request)| *node == 0 && matches!(request, Request::DirectRead(_));
+    let is_direct_to_silent = |(node, request): &(usize, Request)| {
+        *node == 0 && matches!(request, Request::Node(NodeRequest::DirectRead(_)))
+    };
     let (reading, requests) = poll("a read sent to the silent replica", || {
         Some(setup.watch(setup.get())).filter(|(_, requests)| requests.iter().any(is_direct_to_silent))
     });
@@ -303,5 +313,5 @@ fn direct_reads_back_off_when_most_keys_are_declined() {
     let setup = Setup::new(NO_HEDGING);
     setup.watch_vectors(|| block_on(setup.client.get_many(["map"; 100]).into_future()));
     let (_, requests) = setup.watch(setup.client.get("map"));
-    assert!(matches!(requests[..], [(_, Request::Read(_))]), "{requests:?}");
+    assert!(matches!(requests[..], [(_, Request::Key(KeyRequest::Read(_)))]), "{requests:?}");
 }

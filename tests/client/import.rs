@@ -10,7 +10,9 @@ use super::*;
 fn insert_with_an_unknown_outcome_is_retried_as_the_same_operation() {
     let store = ScriptedStore::default();
     let cluster = Cluster::start(3, move |_, frame| {
-        let Request::Insert(insert) = &frame.request else { return Reaction::Answer(store.answer(frame)) };
+        let Request::Range(RangeRequest::Insert(insert)) = &frame.request else {
+            return Reaction::Answer(store.answer(frame));
+        };
         let outcome = |(key, _): &(Bytes, _)| match &key[..] {
             b"unknown" => Insertion::Unknown,
             b"refused" => Insertion::NotApplied,
@@ -48,8 +50,8 @@ fn insert_with_an_unknown_outcome_is_retried_as_the_same_operation() {
         let (mut inserts, mut writes) = (Vec::new(), Vec::new());
         for (_, frame) in cluster.seen().drain(before..) {
             match frame.request {
-                Request::Insert(insert) => inserts.push(insert.operation),
-                Request::Write(write) => writes.push((write.operation, write.attempt > 1)),
+                Request::Range(RangeRequest::Insert(insert)) => inserts.push(insert.operation),
+                Request::Key(KeyRequest::Write(write)) => writes.push((write.operation, write.attempt > 1)),
                 _ => {}
             }
         }

@@ -8,7 +8,7 @@ use super::*;
 fn listing(keys: &'static [u8]) -> (Cluster, Client) {
     let cluster = Cluster::start(1, move |_, frame| {
         Reaction::Answer(match &frame.request {
-            Request::ListKeys(ask) => {
+            Request::Range(RangeRequest::ListKeys(ask)) => {
                 let mut keys =
                     Vec::from_iter(keys.chunks(1).map(Bytes::from).filter(|key| ask.range.contains(key)));
                 if ask.range.reverse {
@@ -22,8 +22,8 @@ fn listing(keys: &'static [u8]) -> (Cluster, Client) {
                     false => Answer::Keys(ListedKeys { keys, through, ..ListedKeys::default() }),
                 }
             }
-            Request::Read(read) if read.key == "b" => found(&[]),
-            Request::Read(read) if read.key == "e" => refused(Code::Forbidden, "no"),
+            Request::Key(KeyRequest::Read(read)) if read.key == "b" => found(&[]),
+            Request::Key(KeyRequest::Read(read)) if read.key == "e" => refused(Code::Forbidden, "no"),
             _ => value("v"),
         })
     });
@@ -60,8 +60,13 @@ fn stream_of_values_skips_deleted_keys_and_ends_after_an_error() {
 fn stream_of_values_lists_one_page_ahead_and_reports_its_failure_in_order() {
     let (cluster, client) = listing(b"acdfgx");
     let mut values = stream::block_on(client.list("").limit(2).values());
-    let listings =
-        || cluster.seen().iter().filter(|(_, frame)| matches!(frame.request, Request::ListKeys(_))).count();
+    let listings = || {
+        cluster
+            .seen()
+            .iter()
+            .filter(|(_, frame)| matches!(frame.request, Request::Range(RangeRequest::ListKeys(_))))
+            .count()
+    };
     let mut next =
         || (joined(values.next().map(|reading| Ok(reading?.key().clone())).into_iter()), listings());
     for (key, pages) in [("a", 2), ("c", 2), ("d", 3), ("f", 3), ("!", 3), ("", 3)] {

@@ -37,7 +37,9 @@ use starling::client::{
     CommittedWithConflict, ConnectError, ConnectOptions, Context, Level, Name, NodeId, Outcome, Problem,
     ReadError, Role, Sibling, UnmergedReason, UpdateError, Updated, WriteError,
 };
-use starling::protocol::wire::client::{Answer, ClientFrame, ListedKeys, Request, Write};
+use starling::protocol::wire::client::{
+    Answer, ClientFrame, KeyRequest, ListedKeys, NodeRequest, RangeRequest, Request, ServerRequest, Write,
+};
 
 const SHORT: Duration = Duration::from_millis(300);
 
@@ -47,7 +49,7 @@ fn name(text: &str) -> Name {
 
 fn write_of(frame: &ClientFrame) -> &Write {
     match &frame.request {
-        Request::Write(write) => write,
+        Request::Key(KeyRequest::Write(write)) => write,
         other => panic!("expected a write, got {other:?}"),
     }
 }

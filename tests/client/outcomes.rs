@@ -188,7 +188,9 @@ fn unknown_write_reports_known_dot_and_acks() {
 #[test]
 fn each_node_is_tried_once_when_not_waiting_for_replicas() {
     let cluster = Cluster::start(3, |_, frame| match &frame.request {
-        Request::Read(_) => Reaction::Answer(refused(Code::Unavailable, "n4 and n5 cannot be reached")),
+        Request::Key(KeyRequest::Read(_)) => {
+            Reaction::Answer(refused(Code::Unavailable, "n4 and n5 cannot be reached"))
+        }
         _ => Reaction::Answer(not_applied(Code::Unavailable)),
     });
     let client = cluster.client();
@@ -219,7 +221,7 @@ fn sent_write_is_awaited_even_if_replicas_are_missing() {
 #[test]
 fn silent_node_is_awaited_briefly_if_replicas_are_missing() {
     let cluster = Cluster::start(3, |_, frame| match &frame.request {
-        Request::Write(Write { attempt: 1, .. }) => Reaction::Silence,
+        Request::Key(KeyRequest::Write(Write { attempt: 1, .. })) => Reaction::Silence,
         _ => Reaction::Answer(not_applied(Code::Unavailable)),
     });
     let mut options = cluster.options();

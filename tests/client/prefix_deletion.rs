@@ -20,12 +20,12 @@ fn delete(bulk: Insertion, single: Answer) -> (Result<PrefixDeletion, DeletePref
     let is_written = AtomicBool::new(false);
     let cluster = Cluster::start(3, move |_, frame| {
         Reaction::Answer(match &frame.request {
-            Request::ListKeys(_) => {
+            Request::Range(RangeRequest::ListKeys(_)) => {
                 Answer::Keys(ListedKeys { keys: vec!["k".into()], ..ListedKeys::default() })
             }
-            Request::Insert(_) => Answer::Inserted(Inserted { outcomes: vec![bulk] }),
-            Request::Write(write) if write.mutation.is_conditional() => committed(3),
-            Request::Write(_) => {
+            Request::Range(RangeRequest::Insert(_)) => Answer::Inserted(Inserted { outcomes: vec![bulk] }),
+            Request::Key(KeyRequest::Write(write)) if write.mutation.is_conditional() => committed(3),
+            Request::Key(KeyRequest::Write(_)) => {
                 is_written.store(true, Ordering::Relaxed);
                 single.clone()
             }
@@ -35,20 +35,34 @@ fn delete(bulk: Insertion, single: Answer) -> (Result<PrefixDeletion, DeletePref
     });
     let result = block_on(cluster.dialled_client(cluster.options()).delete_prefix("k").into_future());
     let requests = cluster.seen().into_iter().map(|(_, frame)| frame.request);
-    (result, requests.skip_while(|request| !matches!(request, Request::ListKeys(_))).skip(1).collect())
+    (
+        result,
+        requests
+            .skip_while(|request| !matches!(request, Request::Range(RangeRequest::ListKeys(_))))
+            .skip(1)
+            .collect(),
+    )
 }
 
 #[test]
 fn committed_entry_needs_no_single_delete() {
     let (result, requests) = delete(Insertion::Committed(dot(2)), committed(1));
-    let [Request::Read(_), Request::Insert(insert)] = &requests[..] else { panic!("{requests:?}") };
+    let [Request::Key(KeyRequest::Read(_)), Request::Range(RangeRequest::Insert(insert))] = &requests[..]
+    else {
+        panic!("{requests:?}")
+    };
     assert_eq!((result.unwrap().deleted, insert.entries[0].1.context()), (1, Some(&token())));
 }
 
 #[test]
 fn unknown_entry_is_retried_with_its_operation_id_and_context_and_not_read_again() {
     let (result, requests) = delete(Insertion::Unknown, committed(1));
-    let [Request::Read(_), Request::Insert(insert), Request::Write(retry)] = &requests[..] else {
+    let [
+        Request::Key(KeyRequest::Read(_)),
+        Request::Range(RangeRequest::Insert(insert)),
+        Request::Key(KeyRequest::Write(retry)),
+    ] = &requests[..]
+    else {
         panic!("{requests:?}")
     };
     assert_eq!(
@@ -72,7 +86,7 @@ fn register_that_has_changed_since_the_read_is_deleted_only_if_it_has_the_same_v
             let (result, requests) = delete(bulk, Answer::Written(changed));
             assert_eq!(result.unwrap().deleted, deleted);
             let without_context = requests.iter().filter_map(|request| match request {
-                Request::Write(write) if write.mutation.context() != Some(&token()) => {
+                Request::Key(KeyRequest::Write(write)) if write.mutation.context() != Some(&token()) => {
                     Some(write.mutation.clone())
                 }
                 _ => None,
@@ -87,7 +101,7 @@ fn register_that_has_changed_since_the_read_is_deleted_only_if_it_has_the_same_v
 #[test]
 fn failure_to_read_ahead_is_reported_after_the_earlier_page_is_deleted() {
     let cluster = Cluster::start(3, |_, frame| match &frame.request {
-        Request::ListKeys(list) if list.range.from <= "k000" => {
+        Request::Range(RangeRequest::ListKeys(list)) if list.range.from <= "k000" => {
             let keys = Vec::from_iter((0..1_000).map(|number| Bytes::from(format!("k{number:03}"))));
             Reaction::Answer(Answer::Keys(ListedKeys {
                 through: keys.last().cloned(),
@@ -95,11 +109,13 @@ fn failure_to_read_ahead_is_reported_after_the_earlier_page_is_deleted() {
                 undecided: vec![],
             }))
         }
-        Request::ListKeys(_) => {
+        Request::Range(RangeRequest::ListKeys(_)) => {
             Reaction::Answer(Answer::Keys(ListedKeys { keys: vec!["kz".into()], ..ListedKeys::default() }))
         }
-        Request::Read(read) if read.key == "kz" => Reaction::Answer(refused(Code::Forbidden, "no")),
-        Request::Insert(insert) => {
+        Request::Key(KeyRequest::Read(read)) if read.key == "kz" => {
+            Reaction::Answer(refused(Code::Forbidden, "no"))
+        }
+        Request::Range(RangeRequest::Insert(insert)) => {
             let outcomes = vec![Insertion::Committed(dot(2)); insert.entries.len()];
             Reaction::Later(SHORT, Answer::Inserted(Inserted { outcomes }))
         }

@@ -68,7 +68,7 @@ async fn inspect(client: &Client) -> Result<(), AskError> {
 fn program_needs_only_the_client_module() {
     let store = ScriptedStore::default();
     let cluster = Cluster::start(3, move |node, frame| {
-        let is_status = frame.request == starling::protocol::wire::client::Request::Status;
+        let is_status = frame.request == starling::protocol::wire::client::NodeRequest::Status.into();
         Reaction::Answer(if is_status { status(node) } else { store.answer(frame) })
     });
     block_on(async {

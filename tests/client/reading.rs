@@ -5,7 +5,9 @@ use super::*;
 #[test]
 fn batch_returns_the_result_of_each_request_in_order() {
     let cluster = Cluster::start(3, |_, frame| {
-        let Request::Read(read) = &frame.request else { panic!("expected a read: {frame:?}") };
+        let Request::Key(KeyRequest::Read(read)) = &frame.request else {
+            panic!("expected a read: {frame:?}")
+        };
         match read.key.as_ref() {
             b"k7" => Reaction::Answer(refused(Code::BadKey, "not this one")),
             key => {
@@ -61,7 +63,7 @@ fn slow_read_is_hedged_and_the_first_response_wins() {
     let slow_node = Arc::clone(&slow);
     let cluster = Cluster::start(3, move |node, frame| {
         // The client picks a node by latency, so stall whichever one it asks first for this key.
-        if matches!(&frame.request, Request::Read(read) if read.key == "stall") {
+        if matches!(&frame.request, Request::Key(KeyRequest::Read(read)) if read.key == "stall") {
             let _ = slow_node.compare_exchange(usize::MAX, node, Ordering::SeqCst, Ordering::SeqCst);
         }
         if node == slow_node.load(Ordering::SeqCst) {
@@ -90,8 +92,8 @@ fn slow_read_is_hedged_and_the_first_response_wins() {
 #[test]
 fn dropping_a_request_does_not_affect_others_on_its_connection() {
     let cluster = Cluster::start(1, |_, frame| match &frame.request {
-        Request::Read(read) if read.key.starts_with(b"slow") => Reaction::Silence,
-        Request::Read(read) => {
+        Request::Key(KeyRequest::Read(read)) if read.key.starts_with(b"slow") => Reaction::Silence,
+        Request::Key(KeyRequest::Read(read)) => {
             let sibling = Sibling { dot: dot(1), value: Some(read.key.clone()) };
             // The delay makes responses arrive out of order.
             Reaction::Later(Duration::from_millis(u64::from(read.key[0]) % 7), found(&[sibling]))
@@ -126,7 +128,7 @@ fn dropping_a_request_does_not_affect_others_on_its_connection() {
 #[test]
 fn listing_that_times_out_without_keys_returns_its_cursor() {
     let cluster = Cluster::start(3, |_, frame| match &frame.request {
-        Request::ListKeys(ask) if ask.range.from.is_empty() => {
+        Request::Range(RangeRequest::ListKeys(ask)) if ask.range.from.is_empty() => {
             Reaction::Answer(Answer::Keys(ListedKeys { through: Some("m".into()), ..ListedKeys::default() }))
         }
         _ => Reaction::Silence,

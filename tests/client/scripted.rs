@@ -16,8 +16,8 @@ use starling::protocol::ring::entry::{Entry, Name, Phase, Stage};
 use starling::protocol::ring::{Replicas, Ring, RingMember, Slot, Weight, Zone};
 use starling::protocol::time::{Timestamp, WallTime};
 use starling::protocol::wire::client::{
-    Answer, AnswerFrame, ClientFrame, Code, Health, MemberView, Outcome, Problem, ReadAnswer, Request,
-    Status, Topology, Write, Written,
+    Answer, AnswerFrame, ClientFrame, Code, Health, KeyRequest, MemberView, NodeRequest, Outcome, Problem,
+    ReadAnswer, Request, Status, Topology, Write, Written,
 };
 use starling::transport::{
     Authority, CloseCode, Credentials, Endpoint, EndpointOptions, Link, LinkSender, Protocol, Role,
@@ -148,7 +148,7 @@ impl Cluster {
     /// Every write request so far.
     pub(crate) fn writes(&self) -> Vec<(usize, Write)> {
         let write = |(node, frame): (usize, ClientFrame)| match frame.request {
-            Request::Write(write) => Some((node, write)),
+            Request::Key(KeyRequest::Write(write)) => Some((node, write)),
             _ => None,
         };
         self.seen().into_iter().filter_map(write).collect()
@@ -231,7 +231,7 @@ async fn serve(index: usize, mut link: Link, shared: Arc<Shared>, frozen: Arc<At
             if frozen.load(Ordering::SeqCst) {
                 continue;
             }
-            let reaction = if frame.request == Request::Topology {
+            let reaction = if frame.request == Request::Node(NodeRequest::Topology) {
                 shared.topology_requests.fetch_add(1, Ordering::SeqCst);
                 Reaction::Answer(Answer::Topology(shared.topology(index)))
             } else {
@@ -312,7 +312,7 @@ impl ScriptedStore {
     pub(crate) fn answer(&self, frame: &ClientFrame) -> Answer {
         let mut store = self.0.lock().unwrap();
         match &frame.request {
-            Request::Write(write) => {
+            Request::Key(KeyRequest::Write(write)) => {
                 let siblings = store.entry(write.key.clone()).or_default();
                 if write.mutation.context().is_some() {
                     siblings.clear();
@@ -321,7 +321,7 @@ impl ScriptedStore {
                 siblings.push(Sibling { dot, value: write.mutation.value().cloned() });
                 committed(siblings.len() as u32)
             }
-            Request::Read(read) => {
+            Request::Key(KeyRequest::Read(read)) => {
                 let siblings = store.get(&read.key).cloned().unwrap_or_default();
                 found(&siblings)
             }

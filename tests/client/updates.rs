@@ -49,7 +49,7 @@ fn update_merges_a_concurrent_write_and_applies_the_change_once() {
         let answer = answers.answer(frame);
         match (&frame.request, answer) {
             // A concurrent write follows the first write of the update.
-            (Request::Write(write), Answer::Written(mut written))
+            (Request::Key(KeyRequest::Write(write)), Answer::Written(mut written))
                 if write.mutation.value() == Some(&"old+mine".into()) =>
             {
                 other_writer.add_sibling("log", "theirs");
@@ -74,7 +74,11 @@ fn update_merges_a_concurrent_write_and_applies_the_change_once() {
 fn update_under_endless_contention_ends_as_committed_with_conflict() {
     let cluster = Cluster::start(3, |_, frame| {
         let two = ["a", "b"].map(|text| Sibling { dot: dot(text.len() as u64), value: Some(text.into()) });
-        Reaction::Answer(if matches!(frame.request, Request::Read(_)) { found(&two) } else { committed(2) })
+        Reaction::Answer(if matches!(frame.request, Request::Key(KeyRequest::Read(_))) {
+            found(&two)
+        } else {
+            committed(2)
+        })
     });
     let error = block_on(cluster.client().update("k", |values: &[Bytes]| values.concat())).unwrap_err();
     let UpdateError::Unmerged(unmerged) = &error else { panic!("{error}") };
@@ -95,8 +99,8 @@ fn committed_update_never_looks_like_a_failed_one() {
     let two = || ["mine", "theirs"].map(|text| Sibling { dot: dot(1), value: Some(text.into()) });
     for (code, how) in [(Code::TooManySiblings, "not applied"), (Code::Timeout, "unknown")] {
         let cluster = Cluster::start(3, move |_, frame| match &frame.request {
-            Request::Read(_) => Reaction::Answer(found(&two())),
-            Request::Write(write) if write.mutation.value() == Some(&"mine".into()) => {
+            Request::Key(KeyRequest::Read(_)) => Reaction::Answer(found(&two())),
+            Request::Key(KeyRequest::Write(write)) if write.mutation.value() == Some(&"mine".into()) => {
                 Reaction::Answer(committed(2))
             }
             _ if how == "unknown" => Reaction::Answer(scripted::unknown(code)),
@@ -123,7 +127,7 @@ fn committed_update_never_looks_like_a_failed_one() {
 #[test]
 fn context_is_sent_with_its_own_key() {
     let cluster = Cluster::start(3, |_, frame| match frame.request {
-        Request::Read(_) => Reaction::Answer(value("v")),
+        Request::Key(KeyRequest::Read(_)) => Reaction::Answer(value("v")),
         _ => Reaction::Answer(committed(1)),
     });
     let client = cluster.client();
@@ -153,7 +157,9 @@ fn context_is_sent_with_its_own_key() {
     assert!(matches!(error, WriteError::NotApplied { .. }), "{error}");
     assert_eq!(cluster.writes().len(), 3);
     let first = &cluster.seen()[0].1.request;
-    assert!(matches!(first, Request::Read(read) if read.r == Level::One && read.atomic == Some(true)));
+    assert!(
+        matches!(first, Request::Key(KeyRequest::Read(read)) if read.r == Level::One && read.atomic == Some(true))
+    );
 }
 
 #[test]

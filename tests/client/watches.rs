@@ -10,7 +10,9 @@ use super::*;
 #[expect(clippy::disallowed_methods, reason = "the pause is what is tested")]
 fn watch_polls_again_before_it_reads_for_a_caller_that_has_paused() {
     let cluster = Cluster::start(1, |_, frame| {
-        let Request::PollChanges(_) = frame.request else { return Reaction::Answer(value("v")) };
+        let Request::Range(RangeRequest::PollChanges(_)) = frame.request else {
+            return Reaction::Answer(value("v"));
+        };
         let (cluster, ring, logs) = (ClusterId(1), RingVersion::FIRST, Default::default());
         let cursor = WatchCursor {
             cluster,
@@ -40,5 +42,11 @@ fn watch_polls_again_before_it_reads_for_a_caller_that_has_paused() {
     let event = block_on(changes.next_event()).unwrap();
     assert!(matches!(&event, WatchEvent::Changed(reading) if reading.key() == "k"), "{event:?}");
     let requests = Vec::from_iter(cluster.seen().into_iter().skip(before).map(|(_, frame)| frame.request));
-    assert!(matches!(requests[..], [Request::PollChanges(_), .., Request::Read(_)]), "{requests:?}");
+    assert!(
+        matches!(
+            requests[..],
+            [Request::Range(RangeRequest::PollChanges(_)), .., Request::Key(KeyRequest::Read(_))]
+        ),
+        "{requests:?}"
+    );
 }

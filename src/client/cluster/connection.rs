@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use starling_core::latency::Stall;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
+use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, NodeRequest, Problem, Request};
 use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 
 use super::latency::{Distance, RequestKind, ResponseTimes, Responses};
@@ -189,7 +189,11 @@ impl Connection {
             state.used_at = now;
             let kind = RequestKind::of(&attempt.request);
             state.response_times.on_sent(kind, id, now);
-            let weight = if let Request::DirectRead(read) = &attempt.request { read.keys.len() } else { 1 };
+            let weight = if let Request::Node(NodeRequest::DirectRead(read)) = &attempt.request {
+                read.keys.len()
+            } else {
+                1
+            };
             state.weight += weight;
             let request = PendingRequest {
                 replies: Arc::clone(&attempt.replies),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_lite::future;
 use starling_core::stagger::first_success;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Topology};
+use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, NodeRequest, Request, Topology};
 
 use super::connection::remaining_ms;
 use super::node_time::{Estimator, NodeTime};
@@ -107,7 +107,11 @@ async fn ask_for_topology(
     let mut link = platform.dial(seed).await?;
     let asked = platform.now();
     // Use request id 0. A `Connection` may take over this link later, and it numbers its requests from 1.
-    let frame = ClientFrame { id: 0, deadline_ms: remaining_ms(asked, until), request: Request::Topology };
+    let frame = ClientFrame {
+        id: 0,
+        deadline_ms: remaining_ms(asked, until),
+        request: Request::Node(NodeRequest::Topology),
+    };
     link.sender.send(frame).map_err(|problem| problem.message)?;
     let mut frames = Vec::new();
     link.receiver.receive(&mut frames).await.map_err(|problem| problem.message)?;

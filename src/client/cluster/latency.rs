@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_core::latency::{Latency, Pace, ROUND_TRIPS_MAX, Sample, Stall};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Level, Mutation, Request, Write};
+use starling_core::wire::client::{KeyRequest, Level, Mutation, NodeRequest, RangeRequest, Request, Write};
 use starling_core::wire::frame::LARGE_BYTES;
 
 /// How much a handshake on a busy machine can overstate the round trip.
@@ -65,10 +65,10 @@ pub(crate) enum RequestKind {
 impl RequestKind {
     pub(crate) fn of(request: &Request) -> RequestKind {
         match request {
-            Request::DirectRead(_) => RequestKind::DirectRead,
-            Request::Read(read) => RequestKind::Read(read.r),
-            Request::Write(write) => RequestKind::of_write(write),
-            Request::ListKeys(list) => {
+            Request::Node(NodeRequest::DirectRead(_)) => RequestKind::DirectRead,
+            Request::Key(KeyRequest::Read(read)) => RequestKind::Read(read.r),
+            Request::Key(KeyRequest::Write(write)) => RequestKind::of_write(write),
+            Request::Range(RangeRequest::ListKeys(list)) => {
                 RequestKind::Listing { r: list.r, is_large: list.keys_max > SMALL_PAGE_KEYS_MAX }
             }
             _ => RequestKind::Other,

@@ -1,6 +1,6 @@
 //! Requests that leave the stored data unchanged.
 
-use starling_core::wire::client::{Answer, Request, Topology};
+use starling_core::wire::client::{Answer, NodeRequest, Request, Topology};
 
 use super::outcome::AttemptOutcome;
 use super::{Interpretation, Operation};
@@ -12,7 +12,7 @@ pub(crate) struct Query<F> {
 }
 
 pub(crate) const TOPOLOGY: Query<fn(Answer) -> Option<Topology>> = Query {
-    request: Request::Topology,
+    request: Request::Node(NodeRequest::Topology),
     extract: |answer| if let Answer::Topology(topology) = answer { Some(topology) } else { None },
 };
 

@@ -154,7 +154,7 @@ impl DirectGet {
 fn send(cluster: &Arc<Cluster>, vector: &Vector, keys: &[Bytes], deadline: Moment) {
     let now = *vector.sent_at.get_or_init(|| cluster.now());
     for (replica, number) in vector.replicas.iter().zip(1..) {
-        let request = Request::DirectRead(DirectRead::new(keys.iter().cloned(), number == 1, vector.atomic));
+        let request = Request::from(DirectRead::new(keys.iter().cloned(), number == 1, vector.atomic));
         let replies = Arc::clone(vector.replies.sender());
         cluster.send(*replica, Attempt { number, request, deadline, replies }, now);
     }

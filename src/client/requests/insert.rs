@@ -132,7 +132,7 @@ impl Operation for &Insert {
     type Output = Vec<Insertion>;
 
     fn request(&self, _attempt: u32) -> Request {
-        Request::Insert(Insert::clone(self))
+        Request::from(Insert::clone(self))
     }
 
     fn interpret(&mut self, answer: Answer) -> Interpretation<Vec<Insertion>> {

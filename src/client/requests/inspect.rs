@@ -9,8 +9,8 @@ use starling_core::stagger::first_success;
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::activity::{Activity, ActivityRequest};
 use starling_core::wire::client::{
-    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, NodeSettings, PollChanges,
-    ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
+    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, KeyRequest, LocalRecord, NodeSettings,
+    PollChanges, ReadLocal, Request, RingAnswer, RingRequest, ServerRequest, Status, Topology,
 };
 use starling_core::wire::link::{Question, Relay};
 
@@ -37,7 +37,7 @@ impl Client {
             _ => None,
         };
         let target = self.cluster.via().map_or(Target::Key(&key), Target::Node);
-        self.ask(target, Request::Explain { key: key.clone() }, extract).await
+        self.ask(target, Request::Key(KeyRequest::Explain { key: key.clone() }), extract).await
     }
 
     /// Fetches one node's view of the members and the ring. Asks the
@@ -62,7 +62,7 @@ impl Client {
             _ => None,
         };
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
-        self.ask(target, Request::Releases, extract).await
+        self.ask(target, Request::Server(ServerRequest::Releases), extract).await
     }
 
     /// Fetches the versioned ring from the named node, or from any node. If that node is the leader for ring
@@ -78,7 +78,7 @@ impl Client {
             None => {
                 self.ask(
                     self.cluster.via().map_or(Target::Any, Target::Node),
-                    Request::Ring(request),
+                    Request::from(request),
                     extract,
                 )
                 .await
@@ -94,7 +94,7 @@ impl Client {
             Answer::LocalRecord(local) => Some(local),
             _ => None,
         };
-        let query = Query { request: Request::ReadLocal(ReadLocal { key: bytes_of(key) }), extract };
+        let query = Query { request: Request::from(ReadLocal { key: bytes_of(key) }), extract };
         let once = CommonOptions { attempts: 1, ..self.common() };
         let result = operation::run(&self.cluster, self.cluster.policy(target, once), query).await;
         result.map(|success| success.value).map_err(AskError::from)
@@ -107,7 +107,7 @@ impl Client {
             Answer::Changes(page) => Some(page),
             _ => None,
         };
-        let query = Query { request: Request::PollChanges(ask), extract };
+        let query = Query { request: Request::from(ask), extract };
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let result = operation::run(&self.cluster, self.cluster.policy(target, self.common()), query).await;
         result.map(|success| (success.value, success.node)).map_err(ReadError::from)
@@ -145,7 +145,7 @@ impl Client {
         };
         let node = node.and_then(|name| self.cluster.view().node_named(name));
         let target = self.cluster.via().or(node).map_or(Target::Any, Target::Node);
-        self.ask(target, Request::Access(Box::new(request)), extract).await
+        self.ask(target, Request::Server(ServerRequest::Access(Box::new(request))), extract).await
     }
 
     /// Fetches what the named node is doing.
@@ -156,14 +156,14 @@ impl Client {
             Answer::Activity(activity) => Some(*activity),
             _ => None,
         };
-        self.ask(target, Request::Activity(request), extract).await
+        self.ask(target, Request::from(request), extract).await
     }
 
     /// Sends an administrative request to the named node. Requires a certificate with the admin role.
     ///
     /// The request is never retried. If the response is lost, the error is [`AdminError::Unknown`].
     pub async fn admin(&self, node: &Name, request: AdminRequest) -> Result<AdminAnswer, AdminError> {
-        self.send_admin(node, Request::Admin(request)).await
+        self.send_admin(node, Request::from(request)).await
     }
 
     /// Like [`admin`](Client::admin), but also for the requests that only the lab sends.
@@ -199,7 +199,7 @@ impl Client {
                 false => {
                     let deadline = common.deadline.saturating_sub(platform.now().since(began));
                     (
-                        Request::Relay(Relay { to, question: question.clone() }),
+                        Request::from(Relay { to, question: question.clone() }),
                         CommonOptions { attempts: 1, deadline, ..common },
                     )
                 }

@@ -276,7 +276,7 @@ impl List {
     pub async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let extract = |answer| if let Answer::Keys(listed) = answer { Some(listed) } else { None };
-        let query = Query { request: Request::ListKeys(ask), extract };
+        let query = Query { request: Request::from(ask), extract };
         let policy =
             Policy { kind: RequestKind::of(&query.request), ..self.cluster.policy(target, self.options) };
         Ok(operation::run(&self.cluster, policy, query).await.map_err(ReadError::from)?.value)

@@ -83,7 +83,7 @@ impl Operation for Attempts<'_> {
     fn request(&self, attempt: u32) -> Request {
         let is_checked = !self.is_synchronised.take();
         let sent = self.time.filter(|_| is_checked).map(|time| time.at(self.cluster.now()));
-        Request::Write(Write { attempt: self.write.attempt - 1 + attempt, sent, ..self.write.clone() })
+        Request::from(Write { attempt: self.write.attempt - 1 + attempt, sent, ..self.write.clone() })
     }
 
     fn interpret(&mut self, answer: Answer) -> Interpretation<Written> {

@@ -11,8 +11,8 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::access::{AccessAnswer, AccessRequest};
-use super::activity::{Activity, ActivityRequest};
+use super::access::AccessAnswer;
+use super::activity::Activity;
 pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_fault::{ClientFault, ClientFaultSource};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
@@ -22,9 +22,9 @@ pub use super::fault::{Direction, Fault, FaultRule, Injected};
 pub use super::gc::{GcCause, GcWait, Obstacle};
 pub use super::insert::{Insert, Inserted};
 pub use super::keys::{ListKeys, ListedKeys};
-use super::link::Relay;
 pub use super::local_record::{LocalRecord, ReadLocal};
 pub use super::problem::{Code, Problem, Reason};
+pub use super::request::{KeyRequest, NodeRequest, RangeRequest, Request, ServerRequest};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
 pub use super::write::{MapEdit, Mutation, Replace, Write};
@@ -77,84 +77,6 @@ impl Level {
             Level::Count(count @ 2..) => Level::CountAndMajority(count),
             Level::All | Level::CountAndMajority(_) => self,
             Level::One | Level::Majority | Level::Count(_) => Level::Majority,
-        }
-    }
-}
-
-/// A client request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
-    /// Changes one key.
-    Write(Write),
-    /// Fetches all concurrent values of a key.
-    Read(Read),
-    /// Reports which replica holds which sibling of a key.
-    Explain { key: Bytes },
-    /// Fetches the routing information: members, replication factor and node time. This is the client's
-    /// handshake.
-    Topology,
-    /// Fetches the node's status.
-    Status,
-    /// Requires the admin role. Handled by the server rather than the protocol.
-    Admin(#[serde(with = "named")] AdminRequest),
-    /// Fetches the Starling version of each node. Handled by the server.
-    Releases,
-    /// Fetches the ring, and optionally requests a ring change.
-    Ring(#[serde(with = "named")] RingRequest),
-    /// Lists keys in order.
-    ListKeys(#[serde(with = "named")] ListKeys),
-    /// Fetches the node's local record of a key.
-    ReadLocal(#[serde(with = "named")] ReadLocal),
-    /// Fetches the next changes for a watch.
-    PollChanges(#[serde(with = "named")] PollChanges),
-    /// Fetches the node's settings. Handled by the server.
-    Settings,
-    /// Bulk insert. Skips keys that already exist.
-    Insert(Insert),
-    /// One replica's part of a read that the client coordinates.
-    DirectRead(DirectRead),
-    /// Starts injecting faults into client writes, or with `None`, stops. Handled by the server, which must
-    /// have been started with `--faults`.
-    SetClientFaults(#[serde(with = "named")] Option<ClientFaultSource>),
-    /// Fetches what the node is doing. Handled by the server.
-    Activity(#[serde(with = "named")] ActivityRequest),
-    /// Reads or edits the access list. Handled by the server.
-    Access(#[serde(with = "named")] Box<AccessRequest>),
-    /// Handled by the server.
-    Relay(#[serde(with = "named")] Relay),
-}
-
-impl Request {
-    /// The lengths of the request's key, value and context, in bytes.
-    #[must_use]
-    pub fn field_lengths(&self) -> (usize, usize, usize) {
-        match self {
-            Request::Write(Write { key, mutation, .. }) => (
-                key.len(),
-                mutation.value_bytes(),
-                mutation.context().map_or(0, |context| context.as_bytes().len()),
-            ),
-            Request::Read(Read { key, .. })
-            | Request::Explain { key }
-            | Request::ReadLocal(ReadLocal { key })
-            | Request::PollChanges(PollChanges { prefix: key, .. }) => (key.len(), 0, 0),
-            Request::DirectRead(read) => (read.keys.iter().map(|asked| asked.key.len()).sum(), 0, 0),
-            Request::ListKeys(ListKeys { range, .. }) => {
-                (range.from.len() + range.to.as_ref().map_or(0, Bytes::len), 0, 0)
-            }
-            // An insert has many keys. The client's connection rejects the request if it is too large as a
-            // whole.
-            Request::Insert(_)
-            | Request::Topology
-            | Request::Status
-            | Request::Admin(_)
-            | Request::Releases
-            | Request::SetClientFaults(_)
-            | Request::Activity(_)
-            | Request::Access(_)
-            | Request::Relay(_)
-            | Request::Settings
-            | Request::Ring(_) => (0, 0, 0),
         }
     }
 }

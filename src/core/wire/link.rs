@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::client::{Answer, Request};
+use super::client::{Answer, NodeRequest, Request, ServerRequest};
 use super::ring_request::RingRequest;
 use crate::access::{AccessList, ListHash};
 use crate::id::NodeId;
@@ -60,10 +60,10 @@ pub enum Question {
 impl From<Question> for Request {
     fn from(question: Question) -> Request {
         match question {
-            Question::Topology => Request::Topology,
-            Question::Status => Request::Status,
-            Question::Settings => Request::Settings,
-            Question::Ring(request) => Request::Ring(request),
+            Question::Topology => Request::Node(NodeRequest::Topology),
+            Question::Status => Request::Node(NodeRequest::Status),
+            Question::Settings => Request::Server(ServerRequest::Settings),
+            Question::Ring(request) => Request::from(request),
         }
     }
 }

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use super::antientropy::AntiEntropyMessage;
 use super::boot::LogProgress;
 use super::changes::HistoryMessage;
-use super::client::{Answer, Request};
+use super::client::{Answer, KeyRequest};
 use super::digest_read::Equal;
 use super::frame::LARGE_BYTES;
 use super::gc::GcMessage;
@@ -130,8 +130,7 @@ pub enum PeerMessage {
         request: RequestId,
         /// How much longer the client will wait, in milliseconds.
         deadline_ms: u32,
-        /// The client's request: a write, a read or an explain.
-        ask: Request,
+        ask: KeyRequest,
     },
     /// Reply to `Forward`.
     Forwarded {

@@ -61,9 +61,9 @@ fn problem() -> Problem {
     Problem::new(Code::Timeout, "late")
 }
 
-fn write(mutation: Mutation) -> Request {
+fn write(mutation: Mutation) -> KeyRequest {
     let (operation, w) = (OPERATION, Level::Count(3));
-    Request::Write(Write {
+    KeyRequest::Write(Write {
         key: key(),
         mutation,
         operation,
@@ -76,7 +76,7 @@ fn write(mutation: Mutation) -> Request {
     })
 }
 
-fn writes() -> Vec<(&'static str, Request)> {
+fn writes() -> Vec<(&'static str, KeyRequest)> {
     let put = |context| Mutation::Put { value: "value".into(), context, expires: None };
     let put_if =
         |condition, expires| Mutation::PutIf { condition, value: "value".into(), expires, is_lease: false };
@@ -84,8 +84,8 @@ fn writes() -> Vec<(&'static str, Request)> {
     let overwrite = Replace::overwrite(Some("value".into()), Some(WallTime(9)));
     let (expected, reserve) = (Expected::Revision(revision()), Duration::from_millis(16));
     let timed = |mutation| {
-        let Request::Write(write) = write(mutation) else { unreachable!() };
-        Request::Write(Write { sent: Some(WallTime(8)), ..write })
+        let KeyRequest::Write(write) = write(mutation) else { unreachable!() };
+        KeyRequest::Write(Write { sent: Some(WallTime(8)), ..write })
     };
     let item = Item { field: Some("field".into()), value: "value".into(), expires: Some(WallTime(9)) };
     vec![
@@ -118,11 +118,14 @@ fn writes() -> Vec<(&'static str, Request)> {
 }
 
 /// The requests that a node may forward to another.
-fn forwarded_requests() -> Vec<(&'static str, Request)> {
-    let read = Request::Read(Read { atomic: Some(true), ..Read::new(key(), Level::All) });
-    let context = Request::Read(Read { context_only: true, ..Read::new(key(), Level::Majority) });
-    [writes(), vec![("read", read), ("read-context", context), ("explain", Request::Explain { key: key() })]]
-        .concat()
+fn forwarded_requests() -> Vec<(&'static str, KeyRequest)> {
+    let read = KeyRequest::Read(Read { atomic: Some(true), ..Read::new(key(), Level::All) });
+    let context = KeyRequest::Read(Read { context_only: true, ..Read::new(key(), Level::Majority) });
+    [
+        writes(),
+        vec![("read", read), ("read-context", context), ("explain", KeyRequest::Explain { key: key() })],
+    ]
+    .concat()
 }
 
 fn cursor() -> WatchCursor {
@@ -162,30 +165,31 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
     let ring = RingRequest { edits: vec![RingEdit::Add { node: NODE }], ..RingRequest::QUESTION };
     let source = ClientFaultSource { port: 7, exempt_client: "lab".into() };
     let others = vec![
-        ("topology", Request::Topology),
-        ("status", Request::Status),
-        ("set-fault", Request::Admin(AdminRequest::SetFault { peer: ADDRESS, outbound, inbound })),
-        ("clear-faults", Request::Admin(AdminRequest::ClearFaults)),
-        ("list-faults", Request::Admin(AdminRequest::ListFaults)),
-        ("stop", Request::Admin(AdminRequest::Stop)),
-        ("list-keys", Request::ListKeys(ListKeys { range: range(), keys_max: 9, ..ListKeys::default() })),
+        ("topology", Request::Node(NodeRequest::Topology)),
+        ("status", Request::Node(NodeRequest::Status)),
+        ("set-fault", Request::from(AdminRequest::SetFault { peer: ADDRESS, outbound, inbound })),
+        ("clear-faults", Request::from(AdminRequest::ClearFaults)),
+        ("list-faults", Request::from(AdminRequest::ListFaults)),
+        ("stop", Request::from(AdminRequest::Stop)),
+        ("list-keys", Request::from(ListKeys { range: range(), keys_max: 9, ..ListKeys::default() })),
         (
             "list-keys-in-reverse",
-            Request::ListKeys(ListKeys { range: reverse_range(), r: Level::One, ..ListKeys::default() }),
+            Request::from(ListKeys { range: reverse_range(), r: Level::One, ..ListKeys::default() }),
         ),
-        ("poll-changes", Request::PollChanges(PollChanges { prefix: key(), cursor: Some(cursor()) })),
-        ("insert", Request::Insert(insert)),
-        ("programs", Request::Releases),
-        ("settings", Request::Settings),
-        ("activity", Request::Activity(Default::default())),
-        ("ring", Request::Ring(ring)),
-        ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
-        ("direct-read", Request::DirectRead(DirectRead::new([key(), key()], true, false))),
-        ("direct-read-atomic", Request::DirectRead(DirectRead::new([key()], true, true))),
-        ("set-client-faults", Request::SetClientFaults(Some(source))),
+        ("poll-changes", Request::from(PollChanges { prefix: key(), cursor: Some(cursor()) })),
+        ("insert", Request::from(insert)),
+        ("programs", Request::Server(ServerRequest::Releases)),
+        ("settings", Request::Server(ServerRequest::Settings)),
+        ("activity", Request::Server(ServerRequest::Activity(Default::default()))),
+        ("ring", Request::from(ring)),
+        ("read-local", Request::from(ReadLocal { key: key() })),
+        ("direct-read", Request::from(DirectRead::new([key(), key()], true, false))),
+        ("direct-read-atomic", Request::from(DirectRead::new([key()], true, true))),
+        ("set-client-faults", Request::Server(ServerRequest::SetClientFaults(Some(source)))),
     ];
     let frame = |(name, request)| (name, ClientFrame { id: 3, deadline_ms: 250, request });
-    forwarded_requests().into_iter().chain(others).map(frame).collect()
+    let on_keys = forwarded_requests().into_iter().map(|(name, request)| (name, request.into()));
+    on_keys.chain(others).map(frame).collect()
 }
 
 fn revision() -> Revision {
@@ -526,7 +530,7 @@ fn named_bodies_can_gain_fields() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct LaterRequest(u32, #[serde(with = "named")] LaterReadLocal);
 
-    let request = Request::ReadLocal(ReadLocal { key: key() });
+    let request = Request::from(ReadLocal { key: key() });
     let LaterRequest(variant, body) = codec::decode_message(&codec::encode(&request)).unwrap();
     assert_eq!(body, LaterReadLocal { limit: 0, key: key() });
     let later = codec::encode(&LaterRequest(variant, LaterReadLocal { limit: 7, ..body }));

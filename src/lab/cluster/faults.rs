@@ -4,7 +4,9 @@ use futures_lite::future::block_on;
 use starling_client::{AdminError, Client};
 use starling_core::ring::Zone;
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::{AdminAnswer, AdminRequest, ClientFaultSource, Code, Request};
+use starling_core::wire::client::{
+    AdminAnswer, AdminRequest, ClientFaultSource, Code, Request, ServerRequest,
+};
 use starling_scenario::link_faults::LinkFaults;
 
 use super::super::process::State;
@@ -101,10 +103,12 @@ impl Lab {
                     })
                     .collect()
             };
-            let mut requests = Vec::from_iter(link_faults.into_iter().map(Request::Admin));
+            let mut requests = Vec::from_iter(link_faults.into_iter().map(Request::from));
             if let Some(port) = self.client_fault_port {
                 let source = ClientFaultSource { port, exempt_client: OWN_CLIENT.to_owned() };
-                requests.push(Request::SetClientFaults((!self.client_faults.is_empty()).then_some(source)));
+                requests.push(Request::Server(ServerRequest::SetClientFaults(
+                    (!self.client_faults.is_empty()).then_some(source),
+                )));
             }
             let client = self.client(name);
             let wanted = name.clone();

@@ -7,7 +7,7 @@ use starling_core::causality::{OperationId, Record, VersionVector};
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Now};
-use starling_core::wire::client::{Level, Mutation, Read, Request, Write};
+use starling_core::wire::client::{Level, Mutation, Read, Write};
 use starling_core::wire::gc::{GcMessage, GcState, GcWait, Obstacle};
 use starling_core::wire::peer::PeerMessage;
 use starling_storage::op::{DiskReply, Stored};
@@ -168,12 +168,12 @@ impl Node {
             sloppy: false,
             sent: None,
         };
-        coordinator.start(Origin::Local, Request::Write(write), REQUEST_TIMEOUT, &mut env);
+        coordinator.start_on_key(Origin::Local, write.into(), REQUEST_TIMEOUT, &mut env);
     }
 
     fn settle_register(&mut self, now: Now, key: Bytes, out: &mut Vec<Output>) {
         let Some((coordinator, mut env)) = self.replication_if_running(now, out) else { return };
         let read = Read::new(key, Level::Majority);
-        coordinator.start(Origin::Local, Request::Read(read), REQUEST_TIMEOUT, &mut env);
+        coordinator.start_on_key(Origin::Local, read.into(), REQUEST_TIMEOUT, &mut env);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_core::id::{NodeId, RequestId, SessionId};
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
-use starling_core::wire::client::{Answer, Code, Problem, Request};
+use starling_core::wire::client::{Answer, Code, KeyRequest, NodeRequest, Problem, RangeRequest, Request};
 use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
 use starling_core::wire::gossip::Body;
 use starling_core::wire::insert::InsertMessage;
@@ -83,7 +83,7 @@ impl Node {
                     return;
                 }
                 self.serve(now, (from, request), out, |coordinator, env| {
-                    coordinator.start(Origin::Peer { node: from, request }, operation, time_left, env);
+                    coordinator.start_on_key(Origin::Peer { node: from, request }, operation, time_left, env);
                 })
             }
             // A replica answers a replayed hint with `Fetched` if the key has become a register on that
@@ -199,11 +199,36 @@ impl Node {
         request: Request,
         out: &mut Vec<Output>,
     ) {
+        let client = (session, id);
         let answer = match request {
-            Request::Topology => Answer::Topology(self.topology(now)),
-            Request::Status => Answer::Status(self.status(now)),
-            Request::Ring(request) => self.answer_ring_request(now, request, out),
-            Request::DirectRead(read) => {
+            Request::Key(request) => {
+                match request {
+                    KeyRequest::Write(_) => self.counts.writes += 1,
+                    KeyRequest::Read(_) | KeyRequest::Explain { .. } => self.counts.reads += 1,
+                }
+                return self.coordinate(now, client, out, |coordinator, origin, env| {
+                    coordinator.start_on_key(origin, request, time_left, env);
+                });
+            }
+            Request::Range(request) => {
+                match &request {
+                    RangeRequest::Insert(insert) => self.counts.writes += insert.entries.len() as u64,
+                    RangeRequest::ListKeys(_) => self.counts.reads += 1,
+                    RangeRequest::PollChanges(_) => {}
+                }
+                return self.coordinate(now, client, out, |coordinator, origin, env| {
+                    coordinator.start_on_range(origin, request, time_left, env);
+                });
+            }
+            Request::Node(NodeRequest::Topology) => Answer::Topology(self.topology(now)),
+            Request::Node(NodeRequest::Status) => Answer::Status(self.status(now)),
+            Request::Node(NodeRequest::Ring(request)) => self.answer_ring_request(now, request, out),
+            Request::Node(NodeRequest::ReadLocal(read)) => {
+                return self.coordinate(now, client, out, |coordinator, origin, env| {
+                    coordinator.start_local_read(origin, &read.key, time_left, env);
+                });
+            }
+            Request::Node(NodeRequest::DirectRead(read)) => {
                 let keys = read.keys.iter().filter(|asked| asked.skipped.is_none()).count() as u64;
                 self.counts.direct_reads += keys;
                 self.counts.reads += if read.wants_values { keys } else { 0 };
@@ -212,31 +237,11 @@ impl Node {
                     None => Answer::Direct(None),
                 }
             }
-            Request::Admin(_)
-            | Request::SetClientFaults(_)
-            | Request::Releases
-            | Request::Activity(_)
-            | Request::Access(_)
-            | Request::Relay(_)
-            | Request::Settings => Answer::Refused(Problem::new(
+            // A server answers these itself, but a simulated node has none.
+            Request::Server(_) => Answer::Refused(Problem::new(
                 Code::BadRequest,
                 "this node does not support administrative requests",
             )),
-            Request::Write(_) => {
-                self.counts.writes += 1;
-                return self.coordinate(now, (session, id), request, time_left, out);
-            }
-            Request::Insert(ref insert) => {
-                self.counts.writes += insert.entries.len() as u64;
-                return self.coordinate(now, (session, id), request, time_left, out);
-            }
-            Request::Read(_) | Request::Explain { .. } | Request::ListKeys(_) => {
-                self.counts.reads += 1;
-                return self.coordinate(now, (session, id), request, time_left, out);
-            }
-            Request::ReadLocal(_) | Request::PollChanges(_) => {
-                return self.coordinate(now, (session, id), request, time_left, out);
-            }
         };
         out.push(Output::Respond { session, id, answer });
     }
@@ -246,12 +251,11 @@ impl Node {
         &mut self,
         now: Now,
         (session, id): (SessionId, u64),
-        request: Request,
-        time_left: Duration,
         out: &mut Vec<Output>,
+        start: impl FnOnce(&mut Coordinator, Origin, &mut ReplicationEnv<'_>),
     ) {
         if let Some((coordinator, mut env)) = self.replication_if_running(now, out) {
-            return coordinator.start(Origin::Client { session, id }, request, time_left, &mut env);
+            return start(coordinator, Origin::Client { session, id }, &mut env);
         }
         let answer = Answer::Refused(Problem::new(Code::NotReady, self.why_not_serving()));
         out.push(Output::Respond { session, id, answer });

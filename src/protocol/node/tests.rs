@@ -170,7 +170,7 @@ impl Harness {
 }
 
 fn put(nonce: u64) -> Request {
-    Request::Write(Write {
+    Request::from(Write {
         key: Bytes::from_static(b"k"),
         mutation: Mutation::plain(Some(Bytes::from_static(b"v")), None),
         operation: OperationId { started: WALL, nonce },
@@ -276,7 +276,7 @@ fn put_commits_in_cluster_of_one_when_log_is_synced() {
     assert_eq!(harness.execute(), []);
     assert_eq!(outcome(&harness.sync()), Outcome::Committed);
     let read = Read { atomic: Some(true), ..Read::new(Bytes::from_static(b"k"), Level::Majority) };
-    harness.request(Request::Read(read));
+    harness.request(Request::from(read));
     assert!(matches!(
         &harness.run_disk()[..],
         [Output::Respond { answer: Answer::Read(read), .. }] if read.values.len() == 1
@@ -464,7 +464,7 @@ fn corrupt_slot_with_no_other_replica_is_readable_only_if_loss_is_accepted() {
         let standing = if accepts { SlotStatus::Readable } else { SlotStatus::Rebuilding };
         assert_eq!(harness.node.slots().status(slot), standing);
         let read = Read::new(Bytes::from_static(b"k"), Level::One);
-        harness.request(Request::Read(read));
+        harness.request(Request::from(read));
     }
 }
 

@@ -10,7 +10,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Mutation, Problem, Request};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Mutation, Problem, RangeRequest};
 
 use super::counters::Increment;
 use super::env::{Origin, ReplicationEnv};
@@ -26,7 +26,7 @@ use super::reads::local_read::LocalRead;
 use super::registers::conditional_put::ConditionalPut;
 use super::registers::get::RegisterGet;
 use super::registers::turns::Turns;
-use super::request::{Attempt, KeyRequest, Query, check_key, check_level};
+use super::request::{Attempt, Query, check_key, check_level, refusal_of};
 use super::retries::receiver::IdempotentReceiver;
 use super::routing::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::routing::dispatch::{Dispatch, dispatch};
@@ -95,6 +95,10 @@ fn digest_of(slot: Option<Slot>, view: &RingView) -> SlotDigest {
 /// because retries of a write that is older than this can no longer be deduplicated.
 const TIMEOUT_MAX: Duration = OPERATION_LIFETIME;
 
+fn deadline_after(timeout: Duration, env: &ReplicationEnv<'_>) -> Moment {
+    env.node.now.monotonic + timeout.min(TIMEOUT_MAX)
+}
+
 impl Coordinator {
     /// Creates a coordinator. Request ids start at a random value, so that late replies from before a restart
     /// cannot match a new request. The top bit is reserved for hint replays.
@@ -110,62 +114,40 @@ impl Coordinator {
         }
     }
 
-    /// Starts an operation, or responds immediately if it cannot start.
-    pub fn start(
+    /// Starts an operation that spans slots, or responds immediately if it cannot start.
+    pub fn start_on_range(
         &mut self,
         origin: Origin,
-        request: Request,
+        request: RangeRequest,
         timeout: Duration,
         env: &mut ReplicationEnv<'_>,
     ) {
-        let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
+        let deadline = deadline_after(timeout, env);
         match request {
-            Request::Write(write) => self.start_on_key(origin, KeyRequest::Write(write), deadline, env),
-            Request::Read(read) => self.start_on_key(origin, KeyRequest::Read(read), deadline, env),
-            Request::Explain { key } => self.start_on_key(origin, KeyRequest::Explain { key }, deadline, env),
-            Request::ReadLocal(ask) => self.start_local_read(origin, &ask.key, deadline, env),
-            Request::ListKeys(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
+            RangeRequest::ListKeys(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
                 boxed(Listing::start(request, origin, ask, deadline, env))
             }),
-            Request::PollChanges(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
+            RangeRequest::PollChanges(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
                 boxed(Poll::start(request, origin, ask, deadline, env))
             }),
-            Request::Insert(ask) => match insert::check(&ask, env) {
+            RangeRequest::Insert(ask) => match insert::check(&ask, env) {
                 Ok(()) => self.start_on_all_slots(origin, work_of_insert(&ask), env, |request, env| {
                     boxed(BulkInsert::start(request, origin, ask, deadline, env))
                 }),
                 Err(problem) => env.answer(origin, Answer::Refused(problem)),
             },
-            // The node answers these itself, so they get here only if a peer forwards them.
-            Request::Topology
-            | Request::Status
-            | Request::Admin(_)
-            | Request::Releases
-            | Request::SetClientFaults(_)
-            | Request::Activity(_)
-            | Request::Access(_)
-            | Request::Relay(_)
-            | Request::Settings
-            | Request::Ring(_)
-            | Request::DirectRead(_) => {
-                let message = "only read, write and explain requests for a single key can be forwarded";
-                env.answer(origin, Answer::Refused(Problem::new(Code::BadRequest, message)));
-            }
         }
     }
 
-    /// Coordinates an operation on one key, or forwards it to a replica.
-    fn start_on_key(
+    /// Coordinates an operation on one key, forwards it to a replica, or responds immediately if it cannot start.
+    pub fn start_on_key(
         &mut self,
         origin: Origin,
         mut operation: KeyRequest,
-        deadline: Moment,
+        timeout: Duration,
         env: &mut ReplicationEnv<'_>,
     ) {
-        let write = match &operation {
-            KeyRequest::Write(write) => Some(write),
-            KeyRequest::Read(_) | KeyRequest::Explain { .. } => None,
-        };
+        let (write, deadline) = (operation.as_write(), deadline_after(timeout, env));
         if let (Origin::Peer { node, request }, Some(write)) = (origin, write)
             && !self.receiver.admit(node, request, write.attempt)
         {
@@ -173,7 +155,7 @@ impl Coordinator {
         }
         let (key, arrived) = (operation.key(), env.node.now.monotonic);
         if let Err(problem) = check_arrival(key, deadline, env) {
-            return env.answer(origin, operation.refusal(problem));
+            return env.answer(origin, refusal_of(&operation, problem));
         }
         if let (Origin::Client { .. }, Some(write)) = (origin, write)
             && let Err(problem) = time::check_write(write, &mut env.node)
@@ -184,26 +166,26 @@ impl Coordinator {
             && let Err(problem) = time::check_replicas_agree(write, &mut env.node)
                 .and_then(|()| time::check_estimate(write, arrived, &env.node))
         {
-            return env.answer(origin, operation.refusal(problem));
+            return env.answer(origin, refusal_of(&operation, problem));
         }
         if let Some(write) = write.filter(|write| !write.mutation.is_increment())
             && let Err(problem) = time::check_not_ahead(write.operation, &env.node)
         {
-            return env.answer(origin, operation.refusal(problem));
+            return env.answer(origin, refusal_of(&operation, problem));
         }
         let work = write.map_or(1, work_of_write);
         if let Err(problem) = self.check_load(work, env) {
-            return env.answer(origin, operation.refusal(problem));
+            return env.answer(origin, refusal_of(&operation, problem));
         }
         let view = env.node.slots.of_key(key);
         let slot = view.slot;
         if let Err(problem) = check_level(operation.level(), &view) {
-            return env.answer(origin, operation.refusal(problem));
+            return env.answer(origin, refusal_of(&operation, problem));
         }
         if view.is_replica(env.node.id)
             && let Err(problem) = check_disk_queue(env)
         {
-            return env.answer(origin, operation.refusal(problem));
+            return env.answer(origin, refusal_of(&operation, problem));
         }
         if write.is_some_and(|write| write.mutation.is_conditional())
             && view.read_set().first() != Some(&env.node.id)
@@ -265,13 +247,14 @@ impl Coordinator {
     }
 
     /// Reads this node's record of a key, whether or not the node is one of its replicas.
-    fn start_local_read(
+    pub fn start_local_read(
         &mut self,
         origin: Origin,
         key: &Bytes,
-        deadline: Moment,
+        timeout: Duration,
         env: &mut ReplicationEnv<'_>,
     ) {
+        let deadline = deadline_after(timeout, env);
         let admitted = check_arrival(key, deadline, env)
             .and_then(|()| self.check_load(1, env))
             .and_then(|()| check_disk_queue(env));
@@ -347,8 +330,8 @@ impl Coordinator {
 
     /// Whether this node has already received this attempt of a forwarded write.
     #[must_use]
-    pub fn was_forwarded_before(&self, node: NodeId, request: RequestId, operation: &Request) -> bool {
-        matches!(operation, Request::Write(write) if self.receiver.has_seen(node, request, write.attempt))
+    pub fn was_forwarded_before(&self, node: NodeId, request: RequestId, operation: &KeyRequest) -> bool {
+        matches!(operation, KeyRequest::Write(write) if self.receiver.has_seen(node, request, write.attempt))
     }
 
     /// Delivers an event to the operation with this request id. Events for finished operations are dropped.

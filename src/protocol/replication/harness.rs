@@ -22,7 +22,7 @@ use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::boot::LogProgress;
-use starling_core::wire::client::Request;
+use starling_core::wire::client::KeyRequest;
 use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
 use starling_core::wire::gc::{GcCause, GcMessage, GcWait};
 use starling_core::wire::peer::PeerMessage;
@@ -280,15 +280,23 @@ impl Harness {
     }
 
     /// A client sends a request. The disk does nothing yet.
-    pub(super) fn send_request(&mut self, request: Request) -> Vec<Output> {
+    pub(super) fn send_request(&mut self, request: impl Into<KeyRequest>) -> Vec<Output> {
         self.send_request_within(TIMEOUT, request)
     }
 
     /// A client sends a request with this timeout.
-    pub(super) fn send_request_within(&mut self, timeout: Duration, request: Request) -> Vec<Output> {
+    pub(super) fn send_request_within(
+        &mut self,
+        timeout: Duration,
+        request: impl Into<KeyRequest>,
+    ) -> Vec<Output> {
+        let origin = self.next_client_request();
+        self.with_env(|coordinator, env| coordinator.start_on_key(origin, request.into(), timeout, env))
+    }
+
+    pub(super) fn next_client_request(&mut self) -> Origin {
         self.last_client_request += 1;
-        let origin = Origin::Client { session: SessionId(1), id: self.last_client_request };
-        self.with_env(|coordinator, env| coordinator.start(origin, request, timeout, env))
+        Origin::Client { session: SessionId(1), id: self.last_client_request }
     }
 
     /// A node forwards a client's request.
@@ -296,10 +304,10 @@ impl Harness {
         &mut self,
         from: NodeId,
         request: u64,
-        operation: Request,
+        operation: impl Into<KeyRequest>,
     ) -> Vec<Output> {
         let origin = Origin::Peer { node: from, request: RequestId(request) };
-        self.with_env(|coordinator, env| coordinator.start(origin, operation, TIMEOUT, env))
+        self.with_env(|coordinator, env| coordinator.start_on_key(origin, operation.into(), TIMEOUT, env))
     }
 
     /// A peer sends a message.

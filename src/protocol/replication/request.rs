@@ -6,68 +6,24 @@ use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotView;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Read, Request, Write};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Outcome, Problem, Read, Write};
 
 use super::answer::{context_of, shown, unavailable, uncommitted};
 use super::env::{Origin, ReplicationEnv};
 use super::time;
 
-/// A request that one of its key's replicas must coordinate. Other nodes [forward](super::routing::forward) it.
-#[derive(Clone, Debug)]
-pub(super) enum KeyRequest {
-    Write(Write),
-    Read(Read),
-    Explain { key: Bytes },
-}
-
-impl KeyRequest {
-    pub(super) fn key(&self) -> &Bytes {
-        match self {
-            KeyRequest::Write(Write { key, .. })
-            | KeyRequest::Read(Read { key, .. })
-            | KeyRequest::Explain { key } => key,
-        }
-    }
-
-    pub(super) fn level(&self) -> Level {
-        match self {
-            KeyRequest::Write(write) => write.w,
-            KeyRequest::Read(read) => read.r,
-            KeyRequest::Explain { .. } => Level::One,
-        }
-    }
-
-    /// The write, if the request is an increment.
-    pub(super) fn increment(&self) -> Option<&Write> {
-        match self {
-            KeyRequest::Write(write) => write.mutation.is_increment().then_some(write),
-            KeyRequest::Read(_) | KeyRequest::Explain { .. } => None,
-        }
-    }
-
-    /// The response to a request that failed. `outcome` applies only to writes.
-    pub(super) fn failure(&self, outcome: Outcome, problem: Problem) -> Answer {
-        match self {
-            KeyRequest::Write(_) => Answer::Written(uncommitted(outcome, problem)),
-            KeyRequest::Read(_) => Answer::Read(unavailable(problem)),
-            KeyRequest::Explain { .. } => Answer::Refused(problem),
-        }
-    }
-
-    /// The response to a request that had no effect.
-    pub(super) fn refusal(&self, problem: Problem) -> Answer {
-        self.failure(Outcome::NotApplied, problem)
+/// The response to a request that failed. `outcome` applies only to writes.
+pub(super) fn failure_of(request: &KeyRequest, outcome: Outcome, problem: Problem) -> Answer {
+    match request {
+        KeyRequest::Write(_) => Answer::Written(uncommitted(outcome, problem)),
+        KeyRequest::Read(_) => Answer::Read(unavailable(problem)),
+        KeyRequest::Explain { .. } => Answer::Refused(problem),
     }
 }
 
-impl From<KeyRequest> for Request {
-    fn from(request: KeyRequest) -> Request {
-        match request {
-            KeyRequest::Write(write) => Request::Write(write),
-            KeyRequest::Read(read) => Request::Read(read),
-            KeyRequest::Explain { key } => Request::Explain { key },
-        }
-    }
+/// The response to a request that had no effect.
+pub(super) fn refusal_of(request: &KeyRequest, problem: Problem) -> Answer {
+    failure_of(request, Outcome::NotApplied, problem)
 }
 
 /// One attempt of a write that this node coordinates.

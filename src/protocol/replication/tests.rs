@@ -13,7 +13,6 @@ use std::time::Duration;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::boot::LogProgress;
-use starling_core::wire::client::Request;
 use starling_core::wire::peer::PeerMessage;
 
 use super::harness::*;
@@ -58,7 +57,7 @@ impl Harness {
         let mut harness = coordinator();
         let [first, _] = fallback_nodes(&harness);
         harness.peers.unreachable = vec![C];
-        harness.send_request(Request::Write(put("v1")));
+        harness.send_request(put("v1"));
         harness.run_disk();
         harness.sync_disk();
         (harness, first)

@@ -6,7 +6,9 @@ use starling_core::causality::{Record, Sibling};
 use starling_core::consensus::Ballot;
 use starling_core::time::WallTime;
 use starling_core::wire::antientropy::AntiEntropyMessage;
-use starling_core::wire::client::{Answer, Mutation, Outcome, Request};
+use starling_core::wire::client::{
+    Answer, KeyRequest, Mutation, NodeRequest, Outcome, RangeRequest, Request,
+};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::insert::InsertMessage;
@@ -62,7 +64,7 @@ pub(super) fn request(request: &Request, keys: &[Bytes]) -> Option<(Bytes, Descr
     let followed = |key: &Bytes| keys.iter().find(|followed| *followed == key).cloned();
     let named = |label: &str| Description::new(Purpose::Request, label);
     match request {
-        Request::Write(write) => {
+        Request::Key(KeyRequest::Write(write)) => {
             let key = followed(&write.key)?;
             let value = write.mutation.value();
             if let Some(name) = write.mutation.as_map_edit().and_then(|edit| edit.name()) {
@@ -77,12 +79,12 @@ pub(super) fn request(request: &Request, keys: &[Bytes]) -> Option<(Bytes, Descr
             };
             Some((key, named(&label).with_values(value.map(Some))))
         }
-        Request::Read(read) => Some((followed(&read.key)?, named("get"))),
-        Request::DirectRead(read) => {
+        Request::Key(KeyRequest::Read(read)) => Some((followed(&read.key)?, named("get"))),
+        Request::Node(NodeRequest::DirectRead(read)) => {
             Some((read.keys.iter().find_map(|asked| followed(&asked.key))?, named("direct get")))
         }
-        Request::Explain { key } => Some((followed(key)?, named("explain"))),
-        Request::Insert(insert) => insert.entries.iter().find_map(|(key, mutation)| {
+        Request::Key(KeyRequest::Explain { key }) => Some((followed(key)?, named("explain"))),
+        Request::Range(RangeRequest::Insert(insert)) => insert.entries.iter().find_map(|(key, mutation)| {
             Some((followed(key)?, named("insert").with_values([mutation.value()])))
         }),
         _ => None,
@@ -147,7 +149,7 @@ pub(super) fn peer_request(
             Some((followed(key)?, request.0, new(Purpose::Hint, "hint").with_record(record)))
         }
         PeerMessage::Forward { request: id, ask, .. } => {
-            let (key, asked) = request(ask, keys)?;
+            let (key, asked) = request(&ask.clone().into(), keys)?;
             let label = format!("forward {}", asked.label);
             Some((key, id.0, Description { purpose: Purpose::Forward, label, ..asked }))
         }

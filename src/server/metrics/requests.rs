@@ -5,7 +5,7 @@ use std::time::Duration;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
-use starling_core::wire::client::{Code, Mutation, Request};
+use starling_core::wire::client::{Code, KeyRequest, Mutation, NodeRequest, RangeRequest, Request};
 
 /// The histogram's bucket bounds, in seconds.
 const BUCKETS: [f64; 16] =
@@ -32,10 +32,10 @@ impl Operation {
     /// `None` for a request that is not counted.
     pub(crate) fn of(request: &Request) -> Option<Operation> {
         Some(match request {
-            Request::Read(_) => Operation::Get,
+            Request::Key(KeyRequest::Read(_)) => Operation::Get,
             // A direct read is counted only on the replica that sends the values.
-            Request::DirectRead(read) if read.wants_values => Operation::Get,
-            Request::Write(write) => match write.mutation {
+            Request::Node(NodeRequest::DirectRead(read)) if read.wants_values => Operation::Get,
+            Request::Key(KeyRequest::Write(write)) => match write.mutation {
                 Mutation::Put { .. } => Operation::Put,
                 Mutation::Delete { .. } => Operation::Delete,
                 Mutation::Map(_) => Operation::MapEdit,
@@ -44,22 +44,10 @@ impl Operation {
                     Operation::Conditional
                 }
             },
-            Request::ListKeys(_) => Operation::List,
-            Request::PollChanges(_) => Operation::Watch,
-            Request::Insert(_) => Operation::Insert,
-            Request::DirectRead(_)
-            | Request::Explain { .. }
-            | Request::ReadLocal(_)
-            | Request::Topology
-            | Request::Status
-            | Request::Admin(_)
-            | Request::Releases
-            | Request::SetClientFaults(_)
-            | Request::Activity(_)
-            | Request::Access(_)
-            | Request::Relay(_)
-            | Request::Settings
-            | Request::Ring(_) => return None,
+            Request::Range(RangeRequest::ListKeys(_)) => Operation::List,
+            Request::Range(RangeRequest::PollChanges(_)) => Operation::Watch,
+            Request::Range(RangeRequest::Insert(_)) => Operation::Insert,
+            Request::Key(KeyRequest::Explain { .. }) | Request::Node(_) | Request::Server(_) => return None,
         })
     }
 

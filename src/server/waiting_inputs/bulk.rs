@@ -6,7 +6,7 @@ use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, Item};
-use starling_core::wire::client::Request;
+use starling_core::wire::client::{RangeRequest, Request};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::peer::PeerMessage;
@@ -74,7 +74,7 @@ fn repairing_peer(input: &Input) -> Option<NodeId> {
 /// The records that the node will read for the input.
 fn needed_records(input: &Input) -> Option<(Vec<&Bytes>, Wanted)> {
     let message = match input {
-        Input::Client { request: Request::Insert(insert), .. } => {
+        Input::Client { request: Request::Range(RangeRequest::Insert(insert)), .. } => {
             let replaces = insert.entries.iter().any(|(_, mutation)| mutation.context().is_some());
             let wanted = if replaces { Wanted::Record } else { Wanted::Hash };
             return Some((insert.entries.iter().map(|(key, _)| key).collect(), wanted));
@@ -111,7 +111,7 @@ fn items(message: &AntiEntropyMessage) -> &[Item] {
 
 fn value_bytes(input: &Input) -> usize {
     match input {
-        Input::Client { request: Request::Insert(insert), .. } => {
+        Input::Client { request: Request::Range(RangeRequest::Insert(insert)), .. } => {
             insert.entries.iter().map(|(_, mutation)| mutation.value_bytes()).sum()
         }
         Input::Peer { message: PeerMessage::Insert(InsertMessage::Replicate { records, .. }), .. } => {

@@ -12,7 +12,7 @@ use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Level, Request};
+use starling_core::wire::client::{Answer, Level, RangeRequest, Request};
 use starling_core::wire::keys::{KeyPage, KeysMessage};
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
@@ -51,7 +51,7 @@ impl DecidedKeys {
     pub(crate) fn input(&mut self, own: NodeId, now: Moment, input: &Input) {
         self.starting = None;
         let (from, request, page) = match input {
-            Input::Client { session, id, request: Request::ListKeys(ask), .. }
+            Input::Client { session, id, request: Request::Range(RangeRequest::ListKeys(ask)), .. }
                 if ask.r == Level::Majority =>
             {
                 let origin = *self.starting.insert(Origin::Client(*session, *id));
@@ -86,7 +86,9 @@ impl DecidedKeys {
         answer: &Answer,
     ) -> Unmet {
         let Listing { since, asked } = self.listings.remove(&origin)?;
-        let (Request::ListKeys(ask), Answer::Keys(listed)) = (ask, answer) else { return None };
+        let (Request::Range(RangeRequest::ListKeys(ask)), Answer::Keys(listed)) = (ask, answer) else {
+            return None;
+        };
         let view = node.ring_view()?;
         // The pages of concurrent listings count too, because local pages and restarts cannot be told apart.
         let mut reports: BTreeMap<&Bytes, Vec<(NodeId, KeyState)>> = BTreeMap::new();

@@ -5,7 +5,7 @@
 
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
-use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::client::{Answer, KeyRequest, Request};
 use starling_protocol::node::Node;
 
 use crate::hosts::Hosts;
@@ -19,7 +19,7 @@ pub(crate) fn is_early_result(
     ask: &Request,
     answer: &Answer,
 ) -> bool {
-    let (Request::Read(read), Answer::Read(answer)) = (ask, answer) else { return false };
+    let (Request::Key(KeyRequest::Read(read)), Answer::Read(answer)) = (ask, answer) else { return false };
     let context = answer.context.as_ref().and_then(|token| token.peek());
     let (Some(context), Some(view)) = (context, node.ring_view()) else { return false };
     let slot = view.slot(Slot::of_key(&read.key));

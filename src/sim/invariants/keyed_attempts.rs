@@ -8,7 +8,7 @@ use bytes::Bytes;
 use starling_core::causality::{OPERATION_LIFETIME, OperationId, START_ERROR_MAX};
 use starling_core::ring::version::RingVersion;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Mutation, Request};
+use starling_core::wire::client::{KeyRequest, Mutation, Request};
 use starling_core::wire::peer::PeerMessage::{Fetch, Forward};
 use starling_core::wire::peer::Repetition;
 use starling_protocol::input::Input;
@@ -41,8 +41,8 @@ impl KeyedAttempts {
             Input::Peer {
                 message: Fetch { key, attempt: Some(Repetition::Possible(attempt)), .. }, ..
             } => Some((key.clone(), attempt.operation)),
-            Input::Client { request: Request::Write(write), .. }
-            | Input::Peer { message: Forward { ask: Request::Write(write), .. }, .. }
+            Input::Client { request: Request::Key(KeyRequest::Write(write)), .. }
+            | Input::Peer { message: Forward { ask: KeyRequest::Write(write), .. }, .. }
                 if write.is_keyed
                     && matches!(write.mutation, Mutation::Put { .. } | Mutation::Delete { .. }) =>
             {

@@ -13,7 +13,9 @@ use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Now, WallTime};
-use starling_core::wire::client::{Answer, Level, Outcome, Request, Written};
+use starling_core::wire::client::{
+    Answer, KeyRequest, Level, NodeRequest, Outcome, RangeRequest, Request, Written,
+};
 use starling_core::wire::gc::GcMessage::{Agreed, Commit, Propose};
 use starling_core::wire::gossip::Body;
 use starling_core::wire::keys::KeysMessage;
@@ -91,8 +93,8 @@ impl Preconditions {
         self.refused = slot_to_refuse(node, input);
         self.is_serving_a_forward = matches!(input, Input::Peer { message: Forward { .. }, .. });
         match input {
-            Input::Client { request: Request::Write(write), .. }
-            | Input::Peer { message: Forward { ask: Request::Write(write), .. }, .. } => {
+            Input::Client { request: Request::Key(KeyRequest::Write(write)), .. }
+            | Input::Peer { message: Forward { ask: KeyRequest::Write(write), .. }, .. } => {
                 if let Some(sent) = write.sent {
                     let at_start = self.estimates.entry(write.key.clone()).or_default();
                     *at_start = sent.minus(now.since(Moment::default())).max(*at_start);
@@ -100,7 +102,7 @@ impl Preconditions {
                 let must_read = write.attempt > 1 && !write.mutation.is_increment();
                 self.must_read.entry(write.operation).or_insert(Some(now)).take_if(|_| !must_read);
             }
-            Input::Client { request: Request::Ring(request), .. } => {
+            Input::Client { request: Request::Node(NodeRequest::Ring(request)), .. } => {
                 self.confirmed.extend(request.edits.iter().filter_map(|edit| edit.given_up()));
             }
             &Input::Peer { from, message: Gc(Agreed { slot, epoch, .. }) } => {
@@ -165,7 +167,7 @@ impl Preconditions {
                     .insert(service, (now, *digest));
             }
             Forward { .. } if self.is_serving_a_forward => return Some("forwards a forwarded request"),
-            Forward { ask, .. } => _ = self.forwarded.insert(key_of_request(ask)?.clone(), now),
+            Forward { ask, .. } => _ = self.forwarded.insert(ask.key().clone(), now),
             Gc(Commit { slot, digest, epoch, removed, marks_before, .. }) => {
                 let view = Some(node.ring_view()?.slot(*slot)).filter(|view| view.digest == *digest)?;
                 let is_due = self.has_reached(node.id(), marks_before.plus(host.config.gc.rest));
@@ -187,7 +189,7 @@ impl Preconditions {
         ask: &Request,
         answer: &Answer,
     ) -> Unmet {
-        if let (Request::ListKeys(ask), Answer::Keys(_)) = (ask, answer) {
+        if let (Request::Range(RangeRequest::ListKeys(ask)), Answer::Keys(_)) = (ask, answer) {
             let recent = self.pages.iter().filter(|(_, at)| **at >= since).map(|(id, _)| *id);
             let (nodes, view) = (Vec::from_iter(recent.chain([node.id()])), node.ring_view()?);
             if !self.listing_quorums.insert((view.digest().0, ask.r.of(usize::MAX), nodes.clone())) {
@@ -208,7 +210,7 @@ impl Preconditions {
                 &[Service::Read, Service::Stored, Service::StoredLater]
             }
             // A coordinator that has lost time would let the value expire early.
-            (Request::Write(write), _)
+            (Request::Key(KeyRequest::Write(write)), _)
                 if write.expires().is_some() && write.mutation.as_replace().is_none() =>
             {
                 &[Service::Stored]
@@ -220,7 +222,7 @@ impl Preconditions {
             |level: Level, set: &[NodeId], hints: usize| count(&nodes, set) + hints >= level.of(set.len());
         let is_allowed = match (ask, answer) {
             // A read below a majority uses only the old replicas.
-            (Request::Read(read), Answer::Read(answer)) if answer.available => {
+            (Request::Key(KeyRequest::Read(read)), Answer::Read(answer)) if answer.available => {
                 let has_both =
                     |r: Level| has(r, old, 0) && (has(r, new, 0) || 2 * r.of(old.len()) <= old.len());
                 // After a ring change, a write-back or ballot that ends the read restarts, but needs only a majority.
@@ -230,8 +232,14 @@ impl Preconditions {
                 has_both(read.r) || has_restarted && has_both(Level::Majority)
             }
             // A coordinator answers the repetition of an increment from memory.
-            (Request::Write(write), _) if write.mutation.is_increment() && write.attempt > 1 => true,
-            (Request::Write(write), Answer::Written(answer)) if answer.outcome == Outcome::Committed => {
+            (Request::Key(KeyRequest::Write(write)), _)
+                if write.mutation.is_increment() && write.attempt > 1 =>
+            {
+                true
+            }
+            (Request::Key(KeyRequest::Write(write)), Answer::Written(answer))
+                if answer.outcome == Outcome::Committed =>
+            {
                 let is_plain = !write.mutation.is_conditional();
                 let w = if answer.found.is_some() { Level::Majority } else { write.w };
                 // The client checks that it has asked for a sloppy quorum; see `History::note_quorum`.

@@ -11,7 +11,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::{Timestamp, WallTime};
-use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::client::{Answer, KeyRequest, NodeRequest, Request};
 use starling_core::wire::direct_read::DirectKey;
 use starling_core::wire::insert::{InsertMessage, InsertReply, InsertedRecord};
 use starling_core::wire::keys::{KeyRange, KeysMessage};
@@ -54,8 +54,8 @@ impl ReplicaReplies {
     /// Called before the node handles an input.
     pub(crate) fn input(&mut self, node: &Node, disk: &Disk, input: &Input) {
         match input {
-            Input::Client { request: Request::Write(write), .. }
-            | Input::Peer { message: Forward { ask: Request::Write(write), .. }, .. } => {
+            Input::Client { request: Request::Key(KeyRequest::Write(write)), .. }
+            | Input::Peer { message: Forward { ask: KeyRequest::Write(write), .. }, .. } => {
                 self.expiries.entry(write.operation).or_default().insert(write.expires());
             }
             Input::Peer { from, message: Replicate { request, key, record, purpose, .. } }
@@ -158,7 +158,10 @@ impl ReplicaReplies {
 
     /// Checks the response to a direct read of one key.
     pub(crate) fn check_answer(node: &Node, disk: &Disk, ask: &Request, answer: &Answer) -> Unmet {
-        let (Request::DirectRead(read), Answer::Direct(Some(reply))) = (ask, answer) else { return None };
+        let (Request::Node(NodeRequest::DirectRead(read)), Answer::Direct(Some(reply))) = (ask, answer)
+        else {
+            return None;
+        };
         let ([DirectKey { key, .. }], [Ok(reply)]) = (&read.keys[..], &reply.keys[..]) else {
             return Some("answers a direct read with the wrong number of keys");
         };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::{GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, ReadAnswer, Request};
+use starling_core::wire::client::{Answer, KeyRequest, ReadAnswer};
 use starling_core::wire::digest_read::Equal;
 use starling_storage::op::Ticket;
 
@@ -100,8 +100,8 @@ impl Reads {
     }
 
     /// The current input is a request, from a client or forwarded. Starts to follow it if it is a read.
-    pub(super) fn asked(&mut self, origin: Origin, request: &Request, replicas: usize, now: Moment) {
-        let Request::Read(read) = request else { return };
+    pub(super) fn asked(&mut self, origin: Origin, request: &KeyRequest, replicas: usize, now: Moment) {
+        let KeyRequest::Read(read) = request else { return };
         self.beginning = Some(ActiveRead {
             origin,
             key: read.key.clone(),

@@ -6,7 +6,7 @@ use starling_core::id::{Actor, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::rng::Rng;
-use starling_core::wire::client::{Level, Mutation, Read, ReadAnswer, Write};
+use starling_core::wire::client::{KeyRequest, Level, Mutation, Read, ReadAnswer, Request, Write};
 
 use super::*;
 use crate::clock::Clock;
@@ -44,8 +44,8 @@ fn answer(available: bool, shown: &Record) -> Answer {
     Answer::Read(ReadAnswer { available, values, replies: vec![NodeId(2)], ..ReadAnswer::default() })
 }
 
-fn write_request(put: &Put) -> Request {
-    Request::Write(Write {
+fn write_request(put: &Put) -> KeyRequest {
+    KeyRequest::Write(Write {
         is_keyed: false,
         has_read: false,
         key: KEY,
@@ -89,7 +89,7 @@ impl Scene {
     /// Simulates a client write that the host's disk applies to `current`.
     fn writes(&mut self, host: usize, current: &Record, put: &Put) -> Record {
         let (session, id) = (SessionId(1), put.operation.nonce);
-        self.happens(host, Input::Client { session, id, deadline_ms: 1, request: write_request(put) });
+        self.happens(host, Input::Client { session, id, deadline_ms: 1, request: write_request(put).into() });
         assert_eq!(self.dots.issued(host, put.dot), None);
         self.observer.issued(host, put.dot);
         let record = written(current, put);
@@ -233,7 +233,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
         assert_eq!(scene.dots.issued(0, dot), None);
     }
     let (session, id) = (SessionId(1), 1);
-    let ask = Request::Read(Read::new(KEY, Level::Majority));
+    let ask = Request::from(Read::new(KEY, Level::Majority));
     scene.happens(0, Input::Client { session, id, deadline_ms: 1, request: ask });
     let digest = SlotDigest(0);
     let (ticket, request) = (Ticket(1), RequestId(5));
@@ -285,7 +285,7 @@ fn checks_reads_against_their_replies() {
 fn only_the_first_response_to_a_duplicated_read_is_checked() {
     let (mut scene, none) = (Scene::new(), Record::default());
     for request in [RequestId(5), RequestId(6)] {
-        let ask = Request::Read(Read::new(KEY, Level::One));
+        let ask = KeyRequest::Read(Read::new(KEY, Level::One));
         let message = PeerMessage::Forward { request: RequestId(9), deadline_ms: 1, ask };
         scene.happens(0, Input::Peer { from: NodeId(2), message });
         scene.observer.sent(0, NodeId(2), Moment(1), &fetch(request), None);
@@ -302,12 +302,12 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
 fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     let mut scene = Scene::new();
     let session = SessionId(1);
-    let ask = Request::Read(Read::new(KEY, Level::One));
+    let ask = Request::from(Read::new(KEY, Level::One));
     scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request: ask });
     let ticket = Ticket(1);
     let disk = DiskRequest::Read { slot: Slot::of_key(&KEY), key: KEY };
     scene.observer.disk_requested(0, Moment(1), ticket, &disk, true);
-    let explain = Request::Explain { key: KEY };
+    let explain = Request::Key(KeyRequest::Explain { key: KEY });
     scene.happens(0, Input::Client { session, id: 2, deadline_ms: 1, request: explain });
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(5)), None);
     scene.happens(0, Input::Deadline);
@@ -323,7 +323,7 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
     for (reads_again, reported) in [(false, vec![Invariant::ExactSiblings]), (true, Vec::new())] {
         let mut scene = Scene::new();
         let (session, replica) = (SessionId(1), NodeId(2));
-        let request = Request::Read(Read { atomic: Some(true), ..Read::new(KEY, Level::One) });
+        let request = Request::from(Read { atomic: Some(true), ..Read::new(KEY, Level::One) });
         scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request });
         scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(5)), None);
         scene.happens(0, Input::Deadline);
@@ -345,7 +345,7 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
 fn read_is_still_checked_after_its_duplicate_was_refused() {
     let (mut scene, none) = (Scene::new(), Record::default());
     let (from, request) = (NodeId(2), RequestId(9));
-    let ask = Request::Read(Read::new(KEY, Level::One));
+    let ask = KeyRequest::Read(Read::new(KEY, Level::One));
     let message = PeerMessage::Forward { request, deadline_ms: 1, ask };
     scene.happens(0, Input::Peer { from, message: message.clone() });
     scene.observer.sent(0, from, Moment(1), &fetch(RequestId(5)), None);

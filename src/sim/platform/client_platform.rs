@@ -13,7 +13,7 @@ use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{ClientFrame, Problem, Request};
+use starling_core::wire::client::{ClientFrame, NodeRequest, Problem, Request};
 
 use super::lock;
 
@@ -99,7 +99,7 @@ struct CountingSender {
 
 impl RequestSender for CountingSender {
     fn send(&self, frame: ClientFrame) -> Result<(), Problem> {
-        let count = u32::from(!matches!(frame.request, Request::Topology));
+        let count = u32::from(!matches!(frame.request, Request::Node(NodeRequest::Topology)));
         self.inner.send(frame)?;
         self.requests.fetch_add(count, Ordering::Relaxed);
         Ok(())

@@ -15,7 +15,7 @@ use starling::protocol::ring::entry::Name;
 use starling::protocol::ring::view::SlotDigest;
 use starling::protocol::rng::Rng;
 use starling::protocol::wire::boot::BootRecord;
-use starling::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
+use starling::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, NodeRequest, Request};
 use starling::protocol::wire::link::{Authentication, LinkMessage};
 use starling::protocol::wire::peer::{Hello, PeerMessage};
 use starling::protocol::wire::run_history::RunHistory;
@@ -235,7 +235,11 @@ fn unknown_request_is_rejected_without_closing_the_connection() {
         Endpoint::bind(any, &target.credentials(Role::Reader), EndpointOptions::dialling_only()).unwrap();
     let answers = block_on(async {
         let mut link = endpoint.connect(target.address(), Protocol::Client).await.unwrap();
-        let known = codec::encode(&ClientFrame { id: 78, deadline_ms: 1_000, request: Request::Topology });
+        let known = codec::encode(&ClientFrame {
+            id: 78,
+            deadline_ms: 1_000,
+            request: Request::Node(NodeRequest::Topology),
+        });
         let decode = |frame: &[u8]| codec::decode::<AnswerFrame>(frame).unwrap();
         let frames = send_unknown(&mut link, &known, |frame| decode(frame).id == 78).await;
         frames.iter().map(|frame| decode(frame)).collect::<Vec<_>>()

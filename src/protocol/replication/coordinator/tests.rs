@@ -3,7 +3,7 @@ use std::time::Duration;
 use starling_core::id::RequestId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, GcCause, GcWait, Mutation, Outcome, Request, Write};
+use starling_core::wire::client::{Answer, Code, GcCause, GcWait, KeyRequest, Mutation, Outcome, Write};
 use starling_core::wire::frame::RESPONSE_BYTES_MAX;
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
@@ -11,18 +11,18 @@ use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use crate::output::Output;
 use crate::replication::harness::*;
 
-fn explain() -> Request {
-    Request::Explain { key: key() }
+fn explain() -> KeyRequest {
+    KeyRequest::Explain { key: key() }
 }
 
 #[test]
 fn requests_above_the_maximum_are_refused_as_overloaded() {
     let mut harness = Harness::new();
     harness.config.requests_max = 1;
-    harness.send_request(Request::Read(get()));
-    let out = harness.send_request(Request::Write(put("v1")));
+    harness.send_request(get());
+    let out = harness.send_request(put("v1"));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::Overloaded)));
-    let answer = read_answer(&harness.send_request(Request::Read(get())));
+    let answer = read_answer(&harness.send_request(get()));
     assert_eq!(answer.problem.map(|problem| problem.code), Some(Code::Overloaded));
     assert_eq!(harness.coordinator.len(), 1);
 }
@@ -34,7 +34,7 @@ fn large_writes_are_refused_until_earlier_ones_time_out_or_stop_counting_as_load
     let keys = (0_u32..).map(|number| bytes::Bytes::from(number.to_string()));
     let mut keys = keys.filter(|other| Slot::of_key(other) == Slot::of_key(&key()));
     let mut large = |number| {
-        Request::Write(Write {
+        KeyRequest::Write(Write {
             key: keys.next().unwrap(),
             operation: operation(number),
             ..write_of(Mutation::plain(value.clone(), None))
@@ -58,20 +58,20 @@ fn requests_are_refused_while_the_disk_is_behind() {
     harness.config.requests_max = 1;
     for number in 1..=4 {
         let write = Write { operation: operation(number), ..put("v1") };
-        harness.send_request_within(Duration::from_millis(10), Request::Write(write));
+        harness.send_request_within(Duration::from_millis(10), write);
         harness.wait_for(Duration::from_millis(10));
         assert!(harness.coordinator.is_empty(), "the operation has ended at its deadline");
     }
-    let out = harness.send_request(Request::Write(Write { operation: operation(5), ..put("v1") }));
+    let out = harness.send_request(Write { operation: operation(5), ..put("v1") });
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::Overloaded)));
-    let answer = read_answer(&harness.send_request(Request::Read(get())));
+    let answer = read_answer(&harness.send_request(get()));
     assert_eq!(answer.problem.map(|problem| problem.code), Some(Code::Overloaded));
 }
 
 #[test]
 fn expired_request_is_not_started() {
     let mut harness = Harness::new();
-    let out = harness.send_request_within(Duration::ZERO, Request::Write(put("v1")));
+    let out = harness.send_request_within(Duration::ZERO, put("v1"));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::Timeout)));
     assert!(harness.disk_requests.is_empty());
 }
@@ -79,7 +79,7 @@ fn expired_request_is_not_started() {
 #[test]
 fn operation_timeout_is_capped_at_60_s() {
     let mut harness = Harness::new();
-    harness.send_request_within(Duration::from_secs(4_000_000), Request::Write(put("v1")));
+    harness.send_request_within(Duration::from_secs(4_000_000), put("v1"));
     let out = harness.wait_for(Duration::from_secs(60));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::Timeout)));
     assert_eq!(harness.coordinator.next_deadline(), Moment::NEVER);
@@ -88,7 +88,7 @@ fn operation_timeout_is_capped_at_60_s() {
 #[test]
 fn reply_with_a_different_request_id_is_ignored() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     let ours = harness.request();
     assert!(ours.0 > 1 << 32, "request numbers must start at a random value");
@@ -227,15 +227,4 @@ fn explain_responds_before_the_clients_deadline_when_replicas_are_silent() {
         assert_eq!(code, (replica.node != OWN).then_some(Code::Timeout));
         assert_eq!(replica.reachable, replica.node != C);
     }
-}
-
-#[test]
-fn forwarded_request_without_a_key_is_refused() {
-    let mut harness = Harness::new();
-    let out = harness.receive_forwarded(STRANGER, 1, Request::Topology);
-    let [crate::output::Output::Send { message, .. }] = &out[..] else { panic!("{out:?}") };
-    assert!(matches!(
-        message,
-        PeerMessage::Forwarded { answer: Answer::Refused(problem), .. } if problem.code == Code::BadRequest
-    ));
 }

@@ -4,7 +4,7 @@ use starling_core::causality::{Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
-use starling_core::wire::client::{Answer, Code, Level, Read, ReadAnswer, Request};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Read, ReadAnswer};
 use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::PeerRefusal;
 
@@ -27,8 +27,8 @@ fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
     })
 }
 
-fn non_atomic() -> Request {
-    Request::Read(Read { atomic: Some(false), ..get() })
+fn non_atomic() -> KeyRequest {
+    KeyRequest::Read(Read { atomic: Some(false), ..get() })
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn same_hash_reply_counts_towards_the_quorum_only_for_the_requested_hash() {
     let mut harness = Harness::new();
     let (mine, other) = (written(5, Some("v1")), written(6, Some("v2")));
     harness.records.insert(key(), mine.clone());
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     assert_eq!(harness.receive(B, equal(harness.request(), &mine)), [], "B was not asked yet");
     harness.run_disk();
     assert_eq!(harness.receive(B, equal(harness.request(), &other)), []);
@@ -66,7 +66,7 @@ fn hash_reply_older_than_a_completed_gc_round_does_not_count() {
     let state = GcState { raised: GcEpoch(1), committed: GcEpoch(1), ..GcState::default() };
     let _ = harness.gc_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
     harness.gc_epochs.became_durable(Slot::of_key(&key()), state);
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     assert_eq!(harness.receive(B, equal(harness.request(), &mine)), [harness.fetch(B)]);
 }
@@ -75,7 +75,7 @@ fn hash_reply_older_than_a_completed_gc_round_does_not_count() {
 fn simultaneous_gets_ask_the_same_replica() {
     let mut harness = Harness::new();
     let get = |harness: &mut Harness| {
-        harness.send_request(Request::Read(get()));
+        harness.send_request(get());
         harness.run_disk()
     };
     harness.peers.unreachable = vec![B];
@@ -89,7 +89,7 @@ fn simultaneous_gets_ask_the_same_replica() {
 #[test]
 fn get_does_not_wait_for_a_slow_local_disk() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     assert_eq!(harness.wait_for(Duration::from_millis(20)), [harness.fetch(B), harness.fetch(C)]);
     harness.fetched_from(B, None);
     assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [B, C]);
@@ -98,7 +98,7 @@ fn get_does_not_wait_for_a_slow_local_disk() {
 #[test]
 fn non_atomic_get_returns_concurrent_values_and_repairs_both_replicas() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("mine")));
+    harness.send_request(put("mine"));
     harness.run_disk();
     harness.wait_for(TIMEOUT);
     harness.sync_disk();
@@ -139,7 +139,7 @@ fn replica_that_replies_with_a_stale_gc_epoch_is_asked_once_more() {
     let state = GcState { raised: GcEpoch(1), committed: GcEpoch(1), ..GcState::default() };
     let _ = harness.gc_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
     harness.gc_epochs.became_durable(Slot::of_key(&key()), state);
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     let fetch = harness.fetch(B);
     assert_eq!(harness.fetched_from(B, Some(&old)), [fetch], "B had not joined the GC round yet");
@@ -153,7 +153,7 @@ fn replica_that_replies_with_a_stale_gc_epoch_is_asked_once_more() {
 #[test]
 fn absent_key_has_no_values_and_no_context() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     let answer = read_answer(&harness.fetched_from(B, None));
     assert_eq!((answer.available, answer.deleted, answer.context), (true, false, None));
@@ -163,7 +163,7 @@ fn absent_key_has_no_values_and_no_context() {
 fn equal_values_are_returned_once_with_the_oldest_dot() {
     let twice = written(9, Some("same"));
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("same")));
+    harness.send_request(put("same"));
     harness.run_disk();
     harness.sync_disk();
     let mine = harness.stored();
@@ -176,9 +176,9 @@ fn equal_values_are_returned_once_with_the_oldest_dot() {
 #[test]
 fn local_read_counts_only_after_the_record_is_durable() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     assert_eq!(harness.run_disk(), [harness.fetch(B)], "the others are asked meanwhile");
     let mine = harness.stored();
     assert_eq!(harness.fetched_from(B, Some(&mine)), []);
@@ -189,10 +189,10 @@ fn local_read_counts_only_after_the_record_is_durable() {
 #[test]
 fn get_reads_as_many_replicas_as_the_consistency_level_requires() {
     let mut harness = Harness::new();
-    assert_eq!(harness.send_request(Request::Read(Read { r: Level::One, ..get() })), []);
+    assert_eq!(harness.send_request(Read { r: Level::One, ..get() }), []);
     assert_eq!(read_answer(&harness.run_disk()).replies, [OWN]);
 
-    harness.send_request(Request::Read(Read { r: Level::All, ..get() }));
+    harness.send_request(Read { r: Level::All, ..get() });
     assert_eq!(harness.run_disk(), [harness.fetch(B), harness.fetch(C)]);
     assert_eq!(harness.fetched_from(B, None), []);
     assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [OWN, B, C]);
@@ -201,7 +201,7 @@ fn get_reads_as_many_replicas_as_the_consistency_level_requires() {
 #[test]
 fn get_resends_to_silent_replicas_but_not_to_the_local_disk() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(Read { r: Level::All, ..get() }));
+    harness.send_request(Read { r: Level::All, ..get() });
     let (asked, usual) = (harness.disk_requests.len(), Duration::from_millis(20));
     harness.wait_for(usual);
     assert_eq!(harness.wait_for(Duration::from_millis(250) - usual), [harness.fetch(B), harness.fetch(C)]);
@@ -213,7 +213,7 @@ fn get_resends_to_silent_replicas_but_not_to_the_local_disk() {
 #[test]
 fn get_asks_the_next_replica_after_a_refusal() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     assert_eq!(harness.refused_by(B, PeerRefusal::NotReady), [harness.fetch(C)]);
     assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [OWN, C]);
@@ -224,7 +224,7 @@ fn corrupt_record_does_not_count_as_a_reply() {
     let mut harness = Harness::new();
     harness.corrupt_keys.push(key());
     let record = written(5, Some("v1"));
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     assert_eq!(harness.run_disk(), [harness.fetch(B), harness.fetch(C)]);
     assert_eq!(harness.fetched_from(B, Some(&record)), []);
     let out = harness.refused_by(C, PeerRefusal::Lost);
@@ -236,7 +236,7 @@ fn corrupt_record_does_not_count_as_a_reply() {
 fn reply_from_a_node_that_was_not_asked_is_ignored() {
     let mut harness = Harness::new();
     let unconfirmed = written(5, Some("v1"));
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     assert_eq!(harness.fetched_from(STRANGER, Some(&unconfirmed)), []);
     assert_eq!(harness.fetched_from(C, Some(&unconfirmed)), []);
@@ -247,7 +247,7 @@ fn reply_from_a_node_that_was_not_asked_is_ignored() {
 fn get_fails_immediately_when_no_quorum_is_reachable() {
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![B, C];
-    let answer = read_answer(&harness.send_request(Request::Read(get())));
+    let answer = read_answer(&harness.send_request(get()));
     assert_eq!((answer.available, answer.problem.map(|p| p.code)), (false, Some(Code::Unavailable)));
     assert!(harness.disk_requests.is_empty());
 }
@@ -260,14 +260,14 @@ fn get_fails_250_ms_after_its_quorum_became_unreachable() {
         assert_eq!((answer.available, answer.problem.map(|p| p.code)), (false, Some(Code::Unavailable)));
     };
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.wait_for(first_repeats);
     assert_eq!(harness.lose_connections_to(&[B, C]), []);
     unavailable(&harness.wait_for(soon));
 
     let mut harness = Harness::new();
     harness.records.insert(key(), written(5, Some("v1")));
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     assert_eq!(harness.fetched_from(B, None).len(), 2, "the record is written back to B and C");
     harness.wait_for(first_repeats);
@@ -278,7 +278,7 @@ fn get_fails_250_ms_after_its_quorum_became_unreachable() {
 #[test]
 fn get_fails_at_its_deadline_when_no_replica_replies() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     let answer = read_answer(&harness.wait_for(TIMEOUT));
     assert_eq!((answer.available, answer.problem.map(|p| p.code)), (false, Some(Code::Timeout)));
     assert!(harness.coordinator.is_empty());
@@ -289,7 +289,7 @@ fn atomic_get_writes_nothing_back_when_a_majority_agrees() {
     let mut harness = Harness::new();
     let record = written(5, Some("v1"));
     harness.records.insert(key(), record.clone());
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     let out = harness.fetched_from(B, Some(&record));
     assert_eq!(out, [harness.respond(shown(&harness, &record, &[OWN, B]))]);
@@ -300,7 +300,7 @@ fn atomic_get_responds_after_a_majority_has_the_merged_record() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
     harness.records.insert(key(), newer.clone());
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     let out = harness.fetched_from(B, None);
     assert_eq!(out, [harness.write_back(B, &newer), harness.write_back(C, &newer)]);
@@ -317,7 +317,7 @@ fn atomic_get_responds_after_a_majority_has_the_merged_record() {
 fn atomic_get_counts_the_local_write_back_after_the_log_is_synced() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     let out = harness.fetched_from(B, Some(&newer));
     assert_eq!(out, [harness.write_back(C, &newer)]);
@@ -333,7 +333,7 @@ fn write_back_starts_over_with_the_pins_that_a_replica_asks_for() {
     let newer = written(5, Some("v1"));
     let operation = newer.operations().iter().next().unwrap().operation;
     harness.records.insert(key(), newer.clone());
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     harness.fetched_from(B, None);
     let (before, mut pinned) = (harness.last_request(), newer);
@@ -350,7 +350,7 @@ fn write_back_starts_over_with_the_pins_that_a_replica_asks_for() {
 fn atomic_get_fails_when_too_few_replicas_can_store_the_merged_record() {
     let mut harness = Harness::new();
     harness.disk_refusal = Some(Refusal::DiskFull { free_bytes: 1 << 20, floor_bytes: 2 << 20 });
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     harness.fetched_from(B, Some(&written(5, Some("v1"))));
     assert_eq!(harness.run_disk(), []);
@@ -414,7 +414,7 @@ fn write_back_of_an_atomic_get_ignores_the_repair_budget() {
     let newer = written(5, Some("v1"));
     harness.records.insert(key(), newer.clone());
     harness.repair_budget.charge(harness.now.monotonic, 1_000_000, 0);
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     let out = harness.fetched_from(B, None);
     assert_eq!(out, [harness.write_back(B, &newer), harness.write_back(C, &newer)]);
@@ -425,7 +425,7 @@ fn write_back_of_an_atomic_get_ignores_the_repair_budget() {
 fn atomic_get_restarts_its_write_back_on_a_ring_change() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk();
     harness.fetched_from(B, Some(&newer));
     harness.run_disk();
@@ -442,7 +442,7 @@ fn atomic_get_restarts_its_write_back_on_a_ring_change() {
 fn coordinator_that_cannot_serve_reads_needs_a_quorum_of_the_other_replicas() {
     let mut harness = Harness::new();
     harness.make_unreadable(false);
-    let out = harness.send_request(Request::Read(get()));
+    let out = harness.send_request(get());
     assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
     assert!(harness.disk_requests.is_empty(), "the local replica is not read");
     assert_eq!(harness.fetched_from(B, None), []);
@@ -453,7 +453,7 @@ fn coordinator_that_cannot_serve_reads_needs_a_quorum_of_the_other_replicas() {
 #[test]
 fn local_read_does_not_count_if_the_slot_becomes_unreadable() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.make_unreadable(true);
     let out = harness.run_disk();
     assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
@@ -469,7 +469,7 @@ fn sampled_single_replica_read_is_stale_if_it_missed_an_earlier_write() {
     let later = overwritten(&mine, u64::MAX / 2, Some("v3"));
     for (theirs, counts) in [(&mine, (1, 0)), (&later, (2, 0)), (&earlier, (3, 1))] {
         for is_sampled in [false, true] {
-            harness.send_request(Request::Read(Read { r: Level::One, ..get() }));
+            harness.send_request(Read { r: Level::One, ..get() });
             let out = harness.run_disk();
             assert_eq!(out[0], harness.respond(shown(&harness, &mine, &[OWN])));
             assert_eq!(out.contains(&harness.fetch(B)), is_sampled);

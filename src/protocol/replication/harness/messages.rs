@@ -13,7 +13,7 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::client::{
-    Answer, Code, Level, Mutation, Outcome, Read, ReadAnswer, Request, Write, Written,
+    Answer, Code, KeyRequest, Level, Mutation, Outcome, Read, ReadAnswer, Write, Written,
 };
 use starling_core::wire::digest_read::Equal;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose, Repetition};
@@ -105,7 +105,7 @@ impl Harness {
     }
 
     /// The operation being forwarded to `to`, with a timeout of `left`.
-    pub(crate) fn forward(&self, to: NodeId, left: Duration, ask: Request) -> Output {
+    pub(crate) fn forward(&self, to: NodeId, left: Duration, ask: KeyRequest) -> Output {
         let deadline_ms = left.as_millis() as u32;
         send(to, PeerMessage::Forward { request: self.last_request(), deadline_ms, ask })
     }

@@ -8,7 +8,7 @@ use starling_core::causality::{ContextToken, Dot, Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Timestamp, WallTime};
-use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write, Written};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Write, Written};
 use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
@@ -32,7 +32,7 @@ fn committed(harness: &Harness, dot: Dot, acks: &[NodeId]) -> Written {
 /// Starts a put and applies it locally. No other replica has acknowledged it yet.
 fn start_put(harness: &mut Harness, write: Write) -> Dot {
     let dot = harness.dot();
-    harness.send_request(Request::Write(write));
+    harness.send_request(write);
     harness.run_disk();
     dot
 }
@@ -41,7 +41,7 @@ fn start_put(harness: &mut Harness, write: Write) -> Dot {
 fn put_is_replicated_once_applied_and_commits_once_a_majority_has_it_on_disk() {
     let mut harness = Harness::new();
     let dot = harness.dot();
-    assert_eq!(harness.send_request(Request::Write(put("v1"))), []);
+    assert_eq!(harness.send_request(put("v1")), []);
     let out = harness.run_disk();
     let record = harness.stored();
     assert_eq!(record.values(), ["v1"]);
@@ -166,7 +166,7 @@ fn put_is_unknown_at_its_deadline_and_reports_its_dot() {
 #[test]
 fn put_is_unknown_when_the_local_disk_has_not_replied_by_the_deadline() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     assert_eq!(outcome(&harness.wait_for(TIMEOUT)), (Outcome::Unknown, Some(Code::Timeout)));
     assert_eq!(harness.run_disk(), []);
 }
@@ -180,14 +180,14 @@ fn put_is_not_applied_when_the_local_disk_refuses_it() {
     ] {
         let mut harness = Harness::new();
         harness.disk_refusal = Some(refusal);
-        harness.send_request(Request::Write(put("v1")));
+        harness.send_request(put("v1"));
         let written = written_answer(&harness.run_disk());
         assert_eq!((written.outcome, written.context, written.dot), (Outcome::NotApplied, None, None));
         assert_eq!(written.problem.map(|problem| problem.code), Some(code));
     }
     let mut harness = Harness::new();
     harness.corrupt_keys.push(key());
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     assert_eq!(outcome(&harness.run_disk()), (Outcome::NotApplied, Some(Code::RecordLost)));
 }
 
@@ -195,7 +195,7 @@ fn put_is_not_applied_when_the_local_disk_refuses_it() {
 fn put_is_not_applied_when_no_quorum_is_reachable() {
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![B, C];
-    let out = harness.send_request(Request::Write(put("v1")));
+    let out = harness.send_request(put("v1"));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::Unavailable)));
     let message = written_answer(&out).problem.unwrap().message;
     assert!(message.contains("from n1 (reachable: n1; unreachable: n2, n3)"), "{message}");
@@ -226,7 +226,7 @@ fn put_fails_250_ms_after_its_quorum_became_unreachable() {
     assert!(written.problem.unwrap().message.ends_with("from n1 (reachable: n1; unreachable: n2, n3)"));
 
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(Write { attempt: 2, ..put("v1") }));
+    harness.send_request(Write { attempt: 2, ..put("v1") });
     harness.wait_for(first_repeats);
     assert_eq!(harness.lose_connections_to(&[B, C]), []);
     assert_eq!(outcome(&harness.wait_for(soon)), (Outcome::NotApplied, Some(Code::Unavailable)));
@@ -246,7 +246,7 @@ fn invalid_write_is_refused_before_anything_is_logged() {
         (Write { key: large.slice(..4_097), ..put("v") }, Code::BadKey),
     ] {
         let mut harness = Harness::new();
-        assert_eq!(outcome(&harness.send_request(Request::Write(write))), (Outcome::NotApplied, Some(code)));
+        assert_eq!(outcome(&harness.send_request(write)), (Outcome::NotApplied, Some(code)));
         assert!(harness.disk_requests.is_empty());
     }
 }
@@ -324,7 +324,7 @@ fn delete_of_an_absent_key_writes_a_tombstone_with_its_mark() {
 #[test]
 fn level_above_the_number_of_replicas_is_refused() {
     let mut harness = Harness::with_members(&[OWN]);
-    let out = harness.send_request(Request::Write(Write { w: Level::Count(2), ..put("v1") }));
+    let out = harness.send_request(Write { w: Level::Count(2), ..put("v1") });
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::BadRequest)));
     assert!(harness.disk_requests.is_empty());
 }
@@ -338,7 +338,7 @@ fn losing_the_key_makes_a_put_unknown_if_logged_and_not_applied_otherwise() {
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::RingChanged)));
 
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(retry("v1")));
+    harness.send_request(retry("v1"));
     harness.run_disk();
     let out = harness.change_ring(&others);
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::RingChanged)));
@@ -381,7 +381,7 @@ fn acks_under_an_old_digest_do_not_count_under_a_new_one() {
 #[test]
 fn put_restarts_its_read_when_the_digest_changes() {
     let (mut harness, intent) = (Harness::new(), pinned(&Record::default()));
-    harness.send_request(Request::Write(retry("v1")));
+    harness.send_request(retry("v1"));
     harness.run_disk();
     let before = harness.last_request();
     let out = harness.change_ring(&[OWN, B, C]);
@@ -406,9 +406,9 @@ fn unreadable_replica_coordinates_puts_unless_its_slot_is_closed() {
 
     let mut harness = Harness::new();
     harness.make_unreadable(true);
-    let out = harness.send_request(Request::Write(put("v1")));
+    let out = harness.send_request(put("v1"));
     assert!(matches!(out[..], [Output::Send { message: PeerMessage::Forward { .. }, .. }]), "{out:?}");
-    let out = harness.receive_forwarded(B, 1, Request::Write(put("v2")));
+    let out = harness.receive_forwarded(B, 1, put("v2"));
     assert!(
         matches!(
             &out[..],
@@ -423,7 +423,7 @@ fn unreadable_replica_coordinates_puts_unless_its_slot_is_closed() {
 fn put_is_not_applied_while_the_actor_is_being_replaced() {
     let mut harness = Harness::new();
     harness.writes.dots.doubt(Suspension::Routine);
-    let out = harness.send_request(Request::Write(put("v1")));
+    let out = harness.send_request(put("v1"));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::NotReady)));
     assert!(harness.disk_requests.is_empty());
 }
@@ -441,7 +441,7 @@ fn coordinator_behind_the_clients_context_reads_a_majority_first() {
     let mut harness = Harness::new();
     let seen = written(7, Some("v1"));
     let context = Some(harness.context(&seen));
-    harness.send_request(Request::Write(put_with(context.clone(), "v2")));
+    harness.send_request(put_with(context.clone(), "v2"));
     let out = harness.run_disk();
     assert_eq!(out, [harness.fetch(B)], "the local disk is read again too");
     harness.run_disk();
@@ -455,7 +455,7 @@ fn coordinator_behind_the_clients_context_reads_a_majority_first() {
     // A write with W = 1 succeeds even if no other replica can be read.
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![B, C];
-    harness.send_request(Request::Write(Write { w: Level::One, ..put_with(context, "v2") }));
+    harness.send_request(Write { w: Level::One, ..put_with(context, "v2") });
     harness.run_disk();
     harness.run_disk();
     assert_eq!(written_answer(&harness.sync_disk()).outcome, Outcome::Committed);
@@ -466,7 +466,7 @@ fn coordinator_behind_the_clients_context_proceeds_if_other_replicas_become_unre
     let mut harness = Harness::new();
     let seen = written(7, Some("v1"));
     let context = Some(harness.context(&seen));
-    harness.send_request(Request::Write(Write { w: Level::One, ..put_with(context, "v2") }));
+    harness.send_request(Write { w: Level::One, ..put_with(context, "v2") });
     harness.run_disk();
     harness.run_disk();
     harness.peers.unreachable = vec![B, C];
@@ -478,7 +478,7 @@ fn coordinator_behind_the_clients_context_proceeds_if_other_replicas_become_unre
 #[test]
 fn put_refused_after_a_gc_round_resends_the_record_under_the_new_epoch() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     let sent = harness.stored();
     // This node has not agreed to that GC round yet, so rereading the local store would not help.

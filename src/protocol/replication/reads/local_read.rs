@@ -65,17 +65,18 @@ impl Operation for LocalRead {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::wire::client::{ReadLocal, Request};
 
     use super::*;
     use crate::output::Output;
-    use crate::replication::harness::{B, C, Harness, OWN, key};
+    use crate::replication::harness::{B, C, Harness, OWN, TIMEOUT, key};
 
     #[test]
     fn replicas_and_non_replicas_respond_without_contacting_other_nodes() {
         for members in [&[OWN, B, C][..], &[B, C]] {
             let mut harness = Harness::with_members(members);
-            let mut outputs = harness.send_request(Request::ReadLocal(ReadLocal { key: key() }));
+            let origin = harness.next_client_request();
+            let mut outputs = harness
+                .with_env(|coordinator, env| coordinator.start_local_read(origin, &key(), TIMEOUT, env));
             outputs.extend(harness.run_disk());
             outputs.retain(|output| !matches!(output, Output::Disk { .. }));
             let [Output::Respond { answer: Answer::LocalRecord(local), .. }] = &outputs[..] else {

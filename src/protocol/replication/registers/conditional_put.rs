@@ -12,7 +12,7 @@ use starling_core::causality::{Condition, ConditionalWrite, Decision, Expected, 
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp};
 use starling_core::wire::client::{
-    Answer, Code, Level, Mutation, Outcome, Problem, ReadAnswer, Replace, Write, Written,
+    Answer, Code, KeyRequest, Level, Mutation, Outcome, Problem, ReadAnswer, Replace, Write, Written,
 };
 
 use super::proposer::{RegisterProposer, Step};
@@ -25,7 +25,7 @@ use crate::replication::operation::{ChosenState, Event, Operation, Progress};
 use crate::replication::quorum::{Quorum, QuorumStatus};
 use crate::replication::reads::quorum_read::{MergedReplies, QuorumRead};
 use crate::replication::reads::repair::bring_up_to_date;
-use crate::replication::request::{Attempt, KeyRequest, not_applied};
+use crate::replication::request::{Attempt, not_applied};
 use crate::replication::retries::check_operation_is_remembered;
 use crate::replication::routing::forward::{Forward, has_queue_elsewhere};
 use crate::replication::time;

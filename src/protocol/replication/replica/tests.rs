@@ -2,7 +2,6 @@ use starling_core::causality::Refusal;
 use starling_core::id::{GcEpoch, RequestId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Timestamp, WallTime};
-use starling_core::wire::client::Request;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal, Purpose};
 
 use crate::output::Output;
@@ -117,15 +116,12 @@ fn read_repair_is_merged_without_an_ack() {
 #[test]
 fn fetch_returns_the_record_as_read_after_it_is_durable() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     let stood = harness.stored();
     harness.receive(B, fetch(&harness));
     assert_eq!(harness.run_disk(), []);
-    harness.send_request(Request::Write(starling_core::wire::client::Write {
-        operation: operation(2),
-        ..put("v2")
-    }));
+    harness.send_request(starling_core::wire::client::Write { operation: operation(2), ..put("v2") });
     harness.run_disk();
     assert_eq!(harness.sync_disk(), [send(B, fetched(REQUEST, Some(&stood)))]);
 }
@@ -133,7 +129,7 @@ fn fetch_returns_the_record_as_read_after_it_is_durable() {
 #[test]
 fn digest_read_confirms_a_matching_record_once_durable_and_otherwise_sends_the_record() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     let (own, digest) = (harness.stored(), harness.digest());
     for named in [&own, &written(5, Some("v0"))] {

@@ -1,11 +1,11 @@
 //! Decides whether a node coordinates a request on one key, forwards it, or refuses it.
 
 use starling_core::ring::slot::Slot;
-use starling_core::wire::client::{Answer, Code, Problem};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Problem};
 
 use super::forward::should_forward;
 use crate::replication::env::{Origin, ReplicationEnv};
-use crate::replication::request::KeyRequest;
+use crate::replication::request::{failure_of, refusal_of};
 use crate::replication::state::increments::forgotten;
 use crate::replication::time;
 use crate::slots::table::SlotStatus;
@@ -80,7 +80,7 @@ pub(crate) fn dispatch(request: &KeyRequest, origin: Origin, env: &ReplicationEn
         _ => Kind::Ordinary,
     };
     let is_from_client = matches!(origin, Origin::Client { .. });
-    let refuse = |problem| Dispatch::Refuse(Box::new(request.refusal(problem)));
+    let refuse = |problem| Dispatch::Refuse(Box::new(refusal_of(request, problem)));
     match (decide(role(request, env), kind, is_from_client), request) {
         (Decision::Coordinate, KeyRequest::Write(write)) if is_from_client => {
             time::check_unforwarded(write, &env.node).map_or_else(refuse, |()| Dispatch::Coordinate)
@@ -98,7 +98,7 @@ pub(crate) fn dispatch(request: &KeyRequest, origin: Origin, env: &ReplicationEn
         )),
         (Decision::Forgotten, _) => {
             let (outcome, problem) = forgotten();
-            Dispatch::Refuse(Box::new(request.failure(outcome, problem)))
+            Dispatch::Refuse(Box::new(failure_of(request, outcome, problem)))
         }
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::latency::{ROUND_TRIPS_MAX, STALLED_AFTER_MIN};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Outcome, Problem, Write};
 use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::peer::PeerMessage;
 
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::{Event, Operation, Progress};
 use crate::replication::quorum::Quorum;
-use crate::replication::request::KeyRequest;
+use crate::replication::request::{failure_of, refusal_of};
 use crate::replication::state::increments::Memory;
 use crate::replication::time;
 use crate::replication::wait::Wait;
@@ -89,7 +89,7 @@ impl Forward {
             return Some(forward);
         }
         let problem = env.unavailable(&forward.quorum(env));
-        forward.finish(forward.operation.refusal(problem), env);
+        forward.finish(refusal_of(&forward.operation, problem), env);
         None
     }
 
@@ -105,7 +105,7 @@ impl Forward {
 
     /// Fails the operation. A replica may still execute it, so the outcome of a write is *unknown*.
     fn give_up(&mut self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
-        let answer = self.operation.failure(Outcome::Unknown, problem);
+        let answer = failure_of(&self.operation, Outcome::Unknown, problem);
         self.finish(answer, env)
     }
 
@@ -165,7 +165,7 @@ impl Forward {
         // in time.
         let left = self.deadline.since(now) * 7 / 8;
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-        env.node.send(replica, PeerMessage::Forward { request: self.request, deadline_ms, ask: ask.into() });
+        env.node.send(replica, PeerMessage::Forward { request: self.request, deadline_ms, ask });
         self.asked.retain(|asked| asked.replica != replica);
         self.asked.push(Asked { replica, requests: requests + 1, has_answered: false });
         self.sends = self.sends.saturating_add(1);
@@ -263,7 +263,7 @@ impl Operation for Forward {
             Event::Forwarded { from, answer } => self.on_answer(from, answer, env),
             Event::Refused { from, .. } => {
                 let message = "none of the key's replicas is ready to serve; try again in a moment";
-                let answer = self.operation.refusal(Problem::new(Code::NotReady, message));
+                let answer = refusal_of(&self.operation, Problem::new(Code::NotReady, message));
                 self.on_answer(from, answer, env)
             }
             Event::MembersChanged => {

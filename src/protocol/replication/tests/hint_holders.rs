@@ -8,7 +8,7 @@ use starling_core::causality::OperationId;
 use starling_core::id::RequestId;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
-use starling_core::wire::client::{Request, Write};
+use starling_core::wire::client::{KeyRequest, Write};
 use starling_storage::op::MetaKey;
 
 use super::*;
@@ -16,8 +16,8 @@ use crate::repair::hints::holders::HintHolders;
 use crate::replication::harness::*;
 
 /// A put that starts at the harness's current time.
-fn put_now(harness: &Harness, nonce: u64) -> Request {
-    Request::Write(Write { operation: OperationId { started: harness.now.wall, nonce }, ..put("v") })
+fn put_now(harness: &Harness, nonce: u64) -> KeyRequest {
+    KeyRequest::Write(Write { operation: OperationId { started: harness.now.wall, nonce }, ..put("v") })
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn hint_holders_survive_a_restart() {
     let mut harness = coordinator();
     let [first, _] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![C];
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     let meta =
         harness.meta.into_iter().filter_map(|(key, value): (_, Option<Bytes>)| Some((key, value?))).collect();
@@ -160,7 +160,7 @@ fn hint_on_a_removed_holder_does_not_count() {
     let mut harness = coordinator();
     let [first, _] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![C];
-    harness.send_request(Request::Write(Write { sloppy: true, ..put("v1") }));
+    harness.send_request(Write { sloppy: true, ..put("v1") });
     harness.run_disk();
     harness.sync_disk();
     // The holder replies to a poll before it receives the hint.

@@ -6,7 +6,7 @@ use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
 use starling_core::wire::boot::LogProgress;
-use starling_core::wire::client::{Level, Outcome, Request, Write};
+use starling_core::wire::client::{Level, Outcome, Write};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use starling_storage::op::{DiskRequest, MetaKey};
 
@@ -32,7 +32,7 @@ fn hint_is_sent_only_after_its_holder_is_registered_durably() {
     let [first, _] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![C];
     let dot = harness.dot();
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     let out = harness.run_disk();
     assert_eq!(out, [harness.replicate(B, &harness.stored())], "the hint must wait");
     let written = harness.meta.get(&MetaKey::HintHolders(Slot::of_key(&key()))).cloned().flatten();
@@ -42,7 +42,7 @@ fn hint_is_sent_only_after_its_holder_is_registered_durably() {
     // The next hint for the slot can be sent immediately.
     let out = harness.stored_by(B, dot.at);
     assert_eq!(written_answer(&out).outcome, Outcome::Committed);
-    harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
+    harness.send_request(Write { operation: operation(2), ..put("v2") });
     assert!(hint_to(&harness.run_disk(), first).is_some());
 }
 
@@ -51,7 +51,7 @@ fn former_replica_stops_looking_for_fallback_nodes() {
     let mut harness = coordinator();
     let [first, second] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![C];
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     harness.sync_disk();
     let out = harness.change_ring(&[B, C, first, second]);
@@ -65,7 +65,7 @@ fn hint_counts_towards_a_sloppy_quorum_and_not_towards_a_strict_one() {
         let mut harness = coordinator();
         let [first, _] = fallback_nodes(&harness);
         harness.peers.unreachable = vec![C];
-        harness.send_request(Request::Write(Write { sloppy, ..put("v1") }));
+        harness.send_request(Write { sloppy, ..put("v1") });
         harness.run_disk();
         harness.sync_disk();
         let out = hinted_by(&mut harness, first);
@@ -90,13 +90,9 @@ fn sloppy_write_needs_one_fallback_node_per_missing_replica() {
     let mut harness = coordinator();
     let [first, second] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![B, C];
-    assert_eq!(
-        outcome(&harness.send_request(Request::Write(put("v1")))).0,
-        Outcome::NotApplied,
-        "a strict write is refused"
-    );
+    assert_eq!(outcome(&harness.send_request(put("v1"))).0, Outcome::NotApplied, "a strict write is refused");
     let all = Write { sloppy: true, w: Level::All, operation: operation(2), ..put("v2") };
-    harness.send_request(Request::Write(all));
+    harness.send_request(all);
     harness.run_disk();
     let out = harness.sync_disk();
     let targets = [hint_to(&out, first).unwrap().0, hint_to(&out, second).unwrap().0];
@@ -106,11 +102,7 @@ fn sloppy_write_needs_one_fallback_node_per_missing_replica() {
 
     harness.peers.unreachable = vec![B, C, second];
     let all = Write { sloppy: true, w: Level::All, operation: operation(3), ..put("v3") };
-    assert_eq!(
-        outcome(&harness.send_request(Request::Write(all))).0,
-        Outcome::NotApplied,
-        "three copies on two nodes"
-    );
+    assert_eq!(outcome(&harness.send_request(all)).0, Outcome::NotApplied, "three copies on two nodes");
 }
 
 #[test]
@@ -118,7 +110,7 @@ fn second_fallback_node_is_asked_when_the_first_refuses() {
     let mut harness = coordinator();
     let [first, second] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![C];
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     harness.sync_disk();
     let out = harness.refused_by(first, PeerRefusal::Overloaded);
@@ -327,20 +319,20 @@ fn write_is_reported_as_missed_when_no_fallback_node_keeps_a_hint() {
     let mut harness = coordinator();
     let [first, second] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![C];
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     harness.sync_disk();
     hinted_by(&mut harness, first);
     assert_eq!(harness.reports.missed_writes, [], "the fallback node keeps a hint");
 
     harness.peers.unreachable = vec![C, first, second];
-    harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
+    harness.send_request(Write { operation: operation(2), ..put("v2") });
     harness.run_disk();
     assert_eq!(harness.reports.missed_writes, [(C, slot)]);
 
     let mut harness = coordinator();
     harness.peers.unreachable = vec![C];
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     harness.run_disk();
     harness.sync_disk();
     harness.refused_by(first, PeerRefusal::Overloaded);

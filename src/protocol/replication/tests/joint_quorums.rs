@@ -29,7 +29,7 @@ fn asked(out: &[Output]) -> Vec<NodeId> {
 #[test]
 fn put_needs_a_majority_of_both_old_and_new_replicas() {
     let (mut harness, [leaving, staying, new]) = changing();
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put("v1"));
     assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, staying, new]));
     harness.sync_disk();
     let entry = harness.stored().siblings()[0].dot.at;
@@ -45,7 +45,7 @@ fn get_needs_a_majority_of_both_old_and_new_replicas() {
     let record = written(5, Some("v1"));
     harness.records.insert(key(), record.clone());
     harness.ping_took(staying, 40);
-    assert_eq!(harness.send_request(Request::Read(get())), []);
+    assert_eq!(harness.send_request(get()), []);
     assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, new]));
     assert_eq!(harness.fetched_from(new, None), [], "two new replicas, but only one old replica");
     assert_eq!(harness.fetched_from(leaving, Some(&record)).len(), 2, "only one new replica has the record");
@@ -57,7 +57,7 @@ fn get_needs_a_majority_of_both_old_and_new_replicas() {
 fn near_replica_in_both_sets_is_enough_until_it_refuses() {
     let (mut harness, [leaving, staying, new]) = changing();
     harness.ping_took(new, 40);
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     assert_eq!(asked(&harness.run_disk()), [staying]);
     assert_eq!(asked(&harness.refused_by(staying, PeerRefusal::NotReady)), sorted(vec![leaving, new]));
 }
@@ -66,7 +66,7 @@ fn near_replica_in_both_sets_is_enough_until_it_refuses() {
 fn single_replica_get_asks_an_old_replica() {
     let (mut harness, _) = changing();
     harness.records.insert(key(), written(5, Some("v1")));
-    assert_eq!(harness.send_request(Request::Read(Read { r: Level::One, ..get() })), []);
+    assert_eq!(harness.send_request(Read { r: Level::One, ..get() }), []);
     assert_eq!(read_answer(&harness.run_disk()).values.len(), 1);
 }
 
@@ -74,7 +74,7 @@ fn single_replica_get_asks_an_old_replica() {
 fn errors_name_the_replica_set_that_has_no_quorum() {
     let (mut harness, [_, staying, new]) = changing();
     harness.lose_connections_to(&[staying, new]);
-    let read = read_answer(&harness.send_request(Request::Read(get()))).problem.unwrap();
+    let read = read_answer(&harness.send_request(get())).problem.unwrap();
     assert_eq!(read.code, Code::Unavailable);
     let expected = "need 2 of the key's 3 new replicas during a ring change, and 1 can be reached";
     assert!(read.message.starts_with(expected), "{}", read.message);
@@ -84,7 +84,7 @@ fn errors_name_the_replica_set_that_has_no_quorum() {
 fn numeric_majority_does_not_return_a_register_state_that_is_not_chosen() {
     let (mut harness, [_, staying, new]) = changing();
     harness.ping_took(new, 40);
-    harness.send_request(Request::Read(Read { r: Level::Count(2), ..get() }));
+    harness.send_request(Read { r: Level::Count(2), ..get() });
     harness.run_disk();
     let promise = Record::promise(Ballot { round: 9, actor: OTHER }, Default::default());
     assert_eq!(harness.fetched_from(staying, Some(&promise)), [], "two of three is a majority of each set");

@@ -23,7 +23,7 @@ impl Harness {
 }
 
 fn start_get(harness: &mut Harness) -> Vec<Output> {
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     harness.run_disk()
 }
 
@@ -59,7 +59,7 @@ fn stalled_replica_is_avoided_until_it_answers_a_ping() {
 fn put_is_not_resent_before_the_nearest_quorum_can_reply() {
     for (to_c, resent_after) in [(300, 450), (5, 250)] {
         let mut harness = with_round_trips(400, to_c);
-        harness.send_request(Request::Write(put("v1")));
+        harness.send_request(put("v1"));
         let sent = harness.run_disk();
         assert_eq!(harness.wait_for(millis(resent_after - 1)), []);
         assert_eq!(harness.wait_for(millis(1)), sent);

@@ -83,7 +83,7 @@ impl Checkers {
         self.outputs.entry(index).or_default().input((node, disk), (now, clocks), input);
         self.observer.input(index, now, input, &mut self.dots);
         let Input::Client { session, id, request, .. } = input else { return None };
-        matches!(request, Request::Write(_) | Request::Read(_) | Request::Explain { .. })
+        matches!(request, Request::Key(_))
             .then(|| Admission { request: (*session, *id), in_flight: node.resource_usage().requests })
     }
 

@@ -1,12 +1,13 @@
 //! Pairs each output of a process with the request that it answers, for the checkers that examine outputs.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::id::RequestId;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::time::{Moment, Now};
-use starling_core::wire::client::{Answer, DirectRead, DirectReply, Request};
+use starling_core::wire::client::{Answer, DirectRead, DirectReply, NodeRequest, Request};
 use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_core::wire::{insert::InsertMessage, ring::RingMessage::*};
 use starling_protocol::output::{Destination, Output};
@@ -26,13 +27,24 @@ use crate::trace::{key_of, key_of_request};
 
 /// Splits a direct read into one request and response for each key whose state the reply has.
 fn split_vector(ask: &Request, answer: &Answer) -> Option<Vec<(Request, Answer)>> {
-    let (Request::DirectRead(read), Answer::Direct(Some(reply))) = (ask, answer) else { return None };
+    let (Request::Node(NodeRequest::DirectRead(read)), Answer::Direct(Some(reply))) = (ask, answer) else {
+        return None;
+    };
     let held = read.keys.iter().zip(&reply.keys).filter(|(_, state)| state.is_ok());
     let parts = held.map(|(key, state)| {
         let reply = DirectReply { keys: vec![state.clone()], ..*reply };
-        (Request::DirectRead(DirectRead { keys: vec![key.clone()], ..*read }), Answer::Direct(Some(reply)))
+        (Request::from(DirectRead { keys: vec![key.clone()], ..*read }), Answer::Direct(Some(reply)))
     });
     (read.keys.len() == reply.keys.len()).then(|| parts.collect())
+}
+
+/// The request of a client, whether it arrives directly or is forwarded.
+fn client_request_in(input: &Input) -> Option<Cow<'_, Request>> {
+    match input {
+        Input::Client { request, .. } => Some(Cow::Borrowed(request)),
+        Input::Peer { message: Forward { ask, .. }, .. } => Some(Cow::Owned(ask.clone().into())),
+        _ => None,
+    }
 }
 
 /// The state of these checkers for one process.
@@ -133,9 +145,9 @@ impl OutputChecks {
             Output::Notice(_) => {}
         }
         if let Some(((since, input), answer)) = response
-            && let Input::Client { request: ask, .. } | Input::Peer { message: Forward { ask, .. }, .. } =
-                &input
+            && let Some(ask) = client_request_in(&input)
         {
+            let ask = &*ask;
             let parts = split_vector(ask, answer);
             let whole = parts.is_none().then_some((ask, answer));
             for (ask, answer) in parts.iter().flatten().map(|(ask, answer)| (ask, answer)).chain(whole) {

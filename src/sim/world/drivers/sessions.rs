@@ -66,7 +66,7 @@ fn put(world: &mut World, key: &Bytes) {
         sloppy: false,
         sent: None,
     };
-    let (session, request) = (SessionId(id), Request::Write(write));
+    let (session, request) = (SessionId(id), Request::from(write));
     world.input(host, Input::Client { session, id, deadline_ms: 1_000, request });
     world.run_for(PAUSE);
 }

@@ -13,7 +13,7 @@ use starling_core::ring::version::RingStage;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::AntiEntropyMessage;
-use starling_core::wire::client::Request;
+use starling_core::wire::client::{KeyRequest, Request};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
@@ -95,7 +95,7 @@ impl Traffic {
             ) => Traffic::Versions,
             PeerMessage::Ring(RingMessage::Offer { .. }) => Traffic::Offers,
             PeerMessage::Gc(GcMessage::Commit { .. }) => Traffic::Commits,
-            PeerMessage::Forward { ask: Request::Write(_), .. } => Traffic::Attempts,
+            PeerMessage::Forward { ask: KeyRequest::Write(_), .. } => Traffic::Attempts,
             _ => return None,
         })
     }
@@ -119,7 +119,7 @@ impl Aim {
         let (to, traffic) = match &event {
             _ if self.holds.is_empty() => return Some(event),
             Event::Deliver { to, message, .. } => (*to, Traffic::of(message)),
-            Event::Asked { host, request, .. } if matches!(**request, Request::Write(_)) => {
+            Event::Asked { host, request, .. } if matches!(**request, Request::Key(KeyRequest::Write(_))) => {
                 (*host, Some(Traffic::Attempts))
             }
             _ => return Some(event),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use starling_core::codec;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
+use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, NodeRequest, Request};
 
 use super::duplicates::Duplicates;
 use crate::platform::{ClientAction, Connection};
@@ -103,7 +103,7 @@ impl Clients {
         let (client, host, boot) = (*client, *host, *boot);
         cluster.hash_event(b'c', client, id);
         cluster.trace.content(|out| codec::encode_into(&request, out));
-        if !matches!(request, Request::Topology) {
+        if !matches!(request, Request::Node(NodeRequest::Topology)) {
             cluster.trace.asked(cluster.now(), client, host, &request);
         }
         if !is_routed {

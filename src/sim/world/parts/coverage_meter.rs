@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::Request;
+use starling_core::wire::client::{KeyRequest, NodeRequest, RangeRequest, Request};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
@@ -46,10 +46,14 @@ struct KeyFacts {
 /// The keys that a request names.
 pub(crate) fn keys_of(request: &Request) -> Vec<Bytes> {
     match request {
-        Request::Read(read) => vec![read.key.clone()],
-        Request::DirectRead(read) => read.keys.iter().map(|asked| asked.key.clone()).collect(),
-        Request::Write(write) => vec![write.key.clone()],
-        Request::Insert(insert) => insert.entries.iter().map(|entry| entry.0.clone()).collect(),
+        Request::Key(KeyRequest::Read(read)) => vec![read.key.clone()],
+        Request::Node(NodeRequest::DirectRead(read)) => {
+            read.keys.iter().map(|asked| asked.key.clone()).collect()
+        }
+        Request::Key(KeyRequest::Write(write)) => vec![write.key.clone()],
+        Request::Range(RangeRequest::Insert(insert)) => {
+            insert.entries.iter().map(|entry| entry.0.clone()).collect()
+        }
         _ => Vec::new(),
     }
 }
@@ -60,9 +64,9 @@ impl CoverageMeter {
         self.probes.extend(crate::probes::of(input));
         match input {
             _ if !cluster.in_safety_phase => {}
-            Input::Client { request, .. }
-            | Input::Peer { message: PeerMessage::Forward { ask: request, .. }, .. } => {
-                self.on_request(cluster, host, request);
+            Input::Client { request, .. } => self.on_request(cluster, host, request),
+            Input::Peer { message: PeerMessage::Forward { ask, .. }, .. } => {
+                self.on_request(cluster, host, &ask.clone().into());
             }
             Input::Peer { message: PeerMessage::Gc(GcMessage::Propose { slot, .. }), .. } => {
                 self.rounds.insert((*slot, host), cluster.now());
@@ -92,7 +96,7 @@ impl CoverageMeter {
             let replicas = view.map_or(&[][..], |view| view.holders(Slot::of_key(&key)));
             let facts = self.keys.entry(key).or_default();
             facts.replicas.extend(replicas);
-            if let Request::Write(write) = request {
+            if let Request::Key(KeyRequest::Write(write)) = request {
                 facts.newest = facts.newest.max(write.operation.started);
                 facts.expires = write.expires().or(facts.expires);
             }
@@ -138,7 +142,7 @@ impl CoverageMeter {
                 u128::from(facts.expires?.0.abs_diff(hosts[host].client_time(now).0)) <= MARGIN.as_millis()
             }
             FragileState::LateAttempt => {
-                matches!(request, Request::Write(write) if write.operation.started.plus(MARGIN) < facts.newest)
+                matches!(request, Request::Key(KeyRequest::Write(write)) if write.operation.started.plus(MARGIN) < facts.newest)
             }
         })
     }

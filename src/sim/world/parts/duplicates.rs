@@ -23,7 +23,7 @@ use starling_check::invariants::Invariant;
 use starling_core::id::{NodeId, SessionId};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Level, Read, Request, Topology};
+use starling_core::wire::client::{KeyRequest, Level, Read, Request, Topology};
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
@@ -313,7 +313,7 @@ impl DuplicateProcess {
     ) {
         // Drop reads at level one, because they would return values from before the partition, even if all
         // replicas have since acknowledged newer values.
-        if !matches!(&request, Request::Read(Read { r: Level::One, .. })) {
+        if !matches!(&request, Request::Key(KeyRequest::Read(Read { r: Level::One, .. }))) {
             let input = Input::Client { session: SessionId(client as u64), id, deadline_ms, request };
             self.enqueue(cluster, DuplicateEvent::Input(Box::new(input)));
         }

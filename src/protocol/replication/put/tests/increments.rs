@@ -14,7 +14,7 @@ fn retried_increment_is_applied_once_and_acknowledged_again() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, increment(5));
     let record = harness.stored();
-    harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
+    harness.send_request(Write { attempt: 2, ..increment(5) });
     assert_eq!(harness.run_disk(), [harness.replicate(B, &record), harness.replicate(C, &record)]);
     assert_eq!(sum(&harness), ["5"]);
     harness.sync_disk();
@@ -26,7 +26,7 @@ fn retried_increment_is_applied_once_and_acknowledged_again() {
 #[test]
 fn retry_is_unknown_if_an_earlier_process_may_have_applied_it() {
     let mut harness = Harness::new();
-    let out = harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
+    let out = harness.send_request(Write { attempt: 2, ..increment(5) });
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
     assert!(harness.disk_requests.is_empty());
     // After this wait, any increment from before the restart is too old to be retried.
@@ -46,9 +46,9 @@ fn forwarded_increment_is_compared_with_the_restart_in_node_time() {
         let uptime = Duration::from_secs(30);
         harness.wait_for(uptime);
         let started_at = |started| Write { operation: OperationId { started, nonce: 1 }, ..increment(5) };
-        harness.receive_forwarded(B, 1, Request::Write(started_at(WALL)));
+        harness.receive_forwarded(B, 1, started_at(WALL));
         assert!(harness.disk_requests.is_empty(), "the previous process may have applied it");
-        harness.receive_forwarded(B, 2, Request::Write(started_at(WALL.plus(uptime))));
+        harness.receive_forwarded(B, 2, started_at(WALL.plus(uptime)));
         harness.run_disk();
         assert_eq!(sum(&harness), ["5"]);
     }
@@ -60,7 +60,7 @@ fn retry_is_unknown_once_the_replicas_have_changed() {
     start_put(&mut harness, increment(5));
     harness.change_ring(&[OWN, B, C, NodeId(77)]);
     harness.run_disk();
-    let out = harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
+    let out = harness.send_request(Write { attempt: 2, ..increment(5) });
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
 }
 
@@ -102,7 +102,7 @@ fn retry_is_unknown_once_its_partial_sum_is_deleted() {
     // Repair brings a deletion that may have been committed before the increment started.
     let deleted = overwritten(&harness.stored(), 9, None);
     harness.records.insert(key(), deleted);
-    harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
+    harness.send_request(Write { attempt: 2, ..increment(5) });
     assert_eq!(outcome(&harness.run_disk()), (Outcome::Unknown, Some(Code::OperationExpired)));
 }
 
@@ -110,7 +110,7 @@ fn retry_is_unknown_once_its_partial_sum_is_deleted() {
 fn refused_increment_can_be_retried() {
     let mut harness = Harness::new();
     harness.records.insert(key(), written(5, Some("apples")));
-    harness.send_request(Request::Write(increment(5)));
+    harness.send_request(increment(5));
     assert_eq!(outcome(&harness.run_disk()), (Outcome::NotApplied, Some(Code::BadRequest)));
     harness.records.clear();
     start_put(&mut harness, increment(5));

@@ -11,7 +11,7 @@ fn retry_reads_a_majority_and_adopts_the_dot_of_an_earlier_attempt() {
     let mut harness = Harness::new();
     harness.writes.dots = DotIssuer::new(OTHER);
     harness.writes.dots.became_durable(OTHER);
-    assert_eq!(harness.send_request(Request::Write(retry("v1"))), [harness.announce(B)]);
+    assert_eq!(harness.send_request(retry("v1")), [harness.announce(B)]);
     assert_eq!(harness.run_disk(), []);
     assert_eq!(harness.stored(), pinned(&Record::default()));
     harness.sync_disk();
@@ -38,7 +38,7 @@ fn retry_of_a_superseded_write_does_not_restore_its_value() {
 
     let mut harness = Harness::new();
     harness.records.insert(key(), earlier);
-    harness.send_request(Request::Write(retry("v1")));
+    harness.send_request(retry("v1"));
     harness.run_disk();
     harness.sync_disk();
     harness.fetched_from(B, Some(&pinned(&newer)));
@@ -66,7 +66,7 @@ fn first_attempt_starts_over_with_a_pin_if_a_replica_has_heard_of_its_retry() {
 #[test]
 fn retry_is_not_applied_when_no_majority_replies() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(retry("v1")));
+    harness.send_request(retry("v1"));
     harness.run_disk();
     let out = harness.wait_for(TIMEOUT);
     assert_eq!(outcome(&out[out.len() - 1..]), (Outcome::NotApplied, Some(Code::Timeout)));
@@ -78,7 +78,7 @@ fn retry_is_not_applied_when_no_majority_replies() {
 fn retry_is_unknown_when_its_operation_is_expired() {
     let mut harness = Harness::new();
     harness.wait_for(Duration::from_millis(60_001));
-    let out = harness.send_request(Request::Write(retry("v1")));
+    let out = harness.send_request(retry("v1"));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
     assert!(harness.disk_requests.is_empty());
 }
@@ -88,6 +88,6 @@ fn local_clock_skew_does_not_expire_a_retry() {
     let mut harness = Harness::new();
     harness.peers.clock_offset = 3_600_000;
     harness.now.wall = WallTime(WALL.0 + 3_600_000);
-    harness.receive_forwarded(B, 1, Request::Write(retry("v1")));
+    harness.receive_forwarded(B, 1, retry("v1"));
     assert_eq!(harness.coordinator.len(), 1);
 }

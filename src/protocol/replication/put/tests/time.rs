@@ -11,7 +11,7 @@ fn expiring() -> Write {
 
 /// The code with which a node refuses the write, if it does.
 fn refusal(mut harness: Harness, write: Write) -> Option<Code> {
-    let out = harness.send_request(Request::Write(write));
+    let out = harness.send_request(write);
     let [Output::Respond { answer: Answer::Refused(problem), .. }] = &out[..] else {
         assert_eq!(harness.coordinator.len(), 1, "{out:?}");
         return None;

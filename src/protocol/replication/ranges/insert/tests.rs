@@ -3,7 +3,7 @@ use starling_core::causality::Refusal;
 use starling_core::id::SessionId;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::Timestamp;
-use starling_core::wire::client::Request;
+use starling_core::wire::client::RangeRequest;
 use starling_core::wire::peer::PeerRefusal;
 
 use crate::replication::harness::{
@@ -20,9 +20,10 @@ fn start(harness: &mut Harness, keys: &[&'static str], w: Level) -> Vec<Output> 
 }
 
 fn start_with(harness: &mut Harness, entries: Vec<(Bytes, Mutation)>, w: Level) -> Vec<Output> {
-    let request = Request::Insert(Insert { entries, operation: operation(1), w });
+    let request = RangeRequest::Insert(Insert { entries, operation: operation(1), w });
     let origin = Origin::Client { session: SessionId(1), id: 1 };
-    let mut out = harness.with_env(|coordinator, env| coordinator.start(origin, request, TIMEOUT, env));
+    let mut out =
+        harness.with_env(|coordinator, env| coordinator.start_on_range(origin, request, TIMEOUT, env));
     out.extend(harness.run_disk());
     out
 }
@@ -178,7 +179,7 @@ fn put_that_repeats_an_unknown_insert_takes_its_dot() {
     assert_eq!(harness.refused_by(B, PeerRefusal::Overloaded), []);
     assert_eq!(outcomes(&harness.wait_for(TIMEOUT)), "?");
     assert_eq!(harness.reports.unresponsive, [C]);
-    harness.send_request(Request::Write(Write { attempt: 2, ..put("v") }));
+    harness.send_request(Write { attempt: 2, ..put("v") });
     harness.run_disk();
     harness.sync_disk();
     harness.fetched_from(B, Some(&pinned(&Default::default())));

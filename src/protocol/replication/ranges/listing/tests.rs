@@ -2,7 +2,6 @@ use std::time::Duration;
 
 use starling_core::id::SessionId;
 use starling_core::ring::view::SlotDigest;
-use starling_core::wire::client::Request;
 use starling_core::wire::keys::KeyRange;
 use starling_core::wire::peer::PeerRefusal;
 use starling_storage::op::Ticket;
@@ -103,7 +102,7 @@ fn start(harness: &mut Harness) -> Vec<Output> {
 fn start_with(harness: &mut Harness, r: Level) -> Vec<Output> {
     let origin = Origin::Client { session: SessionId(1), id: 1 };
     harness.with_env(|coordinator, env| {
-        coordinator.start(origin, Request::ListKeys(ListKeys { r, ..ask() }), Duration::from_secs(5), env);
+        coordinator.start_on_range(origin, ListKeys { r, ..ask() }.into(), Duration::from_secs(5), env);
     })
 }
 

@@ -10,14 +10,14 @@ use starling_core::ring::view::RingView;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::changes::{ChangePage, PollChanges, WatchCursor};
-use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::client::Answer;
 use starling_core::wire::history::{HistoryPage, HistoryReply, KeySnapshot};
 
 use super::cursor::{self, Pages};
 use super::states::{KeyStates, Report};
 use super::versions::{self, KeyRecords, KeyVersions, Logs};
 use crate::output::Output;
-use crate::replication::harness::{B, C, Harness, OWN, entry, key};
+use crate::replication::harness::{B, C, Harness, OWN, TIMEOUT, entry, key};
 use crate::replication::operation::Event;
 
 const REPLICAS: [NodeId; 3] = [OWN, B, C];
@@ -372,7 +372,8 @@ fn poll(
     voters: &[NodeId],
     [old, new]: [&Record; 2],
 ) -> ChangePage {
-    harness.send_request(Request::PollChanges(PollChanges { prefix: key(), cursor }));
+    let (origin, poll) = (harness.next_client_request(), PollChanges { prefix: key(), cursor });
+    harness.with_env(|coordinator, env| coordinator.start_on_range(origin, poll.into(), TIMEOUT, env));
     let (request, members) = (harness.request(), Vec::from_iter(harness.view.members()));
     let pages = members.iter().map(|member| {
         let vote = voters.contains(member).then(|| (Lsn(1), key(), StoredValue::encode(&key(), new)));

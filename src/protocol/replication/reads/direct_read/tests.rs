@@ -5,7 +5,7 @@ use starling_core::causality::RecordHash;
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, GcEpoch};
 use starling_core::ring::view::SlotDigest;
-use starling_core::wire::client::{Request, Write};
+use starling_core::wire::client::Write;
 use starling_core::wire::direct_read::agreed;
 
 use super::*;
@@ -50,7 +50,7 @@ fn skipped(harness: &mut Harness, read: DirectRead) -> Vec<Option<Skipped>> {
 #[test]
 fn each_key_of_a_vector_has_its_own_result_and_none_waits() {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(put("not synced")));
+    harness.send_request(put("not synced"));
     harness.run_disk();
     harness.records.insert("plain".into(), written(5, Some("v1")));
     harness.records.insert("large".into(), written(5, Some("v".repeat(LARGE_BYTES).leak())));
@@ -100,7 +100,7 @@ fn replica_sends_the_hash_and_on_request_the_values() {
 /// A harness with a direct read that is waiting for the record to become durable.
 fn waiting_for_sync(write: Write) -> Harness {
     let mut harness = Harness::new();
-    harness.send_request(Request::Write(write));
+    harness.send_request(write);
     harness.run_disk();
     assert_eq!(ask(&mut harness, key(), true), []);
     harness

@@ -6,7 +6,7 @@ use starling_core::causality::{Condition, Record};
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
-use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Mutation, Outcome, Write};
 use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
@@ -20,8 +20,8 @@ fn conditional(condition: Condition, value: &'static str) -> Write {
     write_of(Mutation::PutIf { condition, value: value.into(), expires: None, is_lease: false })
 }
 
-fn put_if(condition: Condition, attempt: u32) -> Request {
-    Request::Write(Write { attempt, ..conditional(condition, "new") })
+fn put_if(condition: Condition, attempt: u32) -> KeyRequest {
+    KeyRequest::Write(Write { attempt, ..conditional(condition, "new") })
 }
 
 /// The records sent to `node`.
@@ -45,7 +45,7 @@ fn run_disk(harness: &mut Harness) -> Vec<Output> {
 }
 
 /// Sends a write whose ballot takes both phases.
-fn send_ordinary(harness: &mut Harness, request: Request) {
+fn send_ordinary(harness: &mut Harness, request: KeyRequest) {
     harness.writes.is_promise_slow = true;
     harness.send_request(request);
 }
@@ -59,7 +59,7 @@ fn proposed_fast(harness: &mut Harness) -> Record {
 }
 
 /// Runs a put until two replicas have promised its ballot, and returns the proposed state.
-fn proposed(harness: &mut Harness, request: Request) -> Record {
+fn proposed(harness: &mut Harness, request: KeyRequest) -> Record {
     send_ordinary(harness, request);
     harness.run_disk();
     harness.sync_disk();
@@ -160,7 +160,7 @@ fn put_waits_for_the_requested_consistency_level() {
     let mut harness = Harness::new();
     let state = proposed(
         &mut harness,
-        Request::Write(Write { w: Level::All, ..conditional(Condition::Absent, "new") }),
+        KeyRequest::Write(Write { w: Level::All, ..conditional(Condition::Absent, "new") }),
     );
     assert!(run_disk(&mut harness).is_empty() && harness.fetched_from(C, Some(&state)).is_empty());
     assert_eq!(written_answer(&harness.fetched_from(B, Some(&state))).acks.len(), 3);
@@ -170,7 +170,7 @@ fn put_waits_for_the_requested_consistency_level() {
 fn writes_to_one_key_are_serialised_and_pass_their_result_to_the_next() {
     let other = |nonce| {
         let write = Write { operation: operation(nonce), ..conditional(Condition::Absent, "b") };
-        Request::Write(write)
+        KeyRequest::Write(write)
     };
     let mut harness = Harness::new();
     send_ordinary(&mut harness, put_if(Condition::Absent, 1));
@@ -222,7 +222,7 @@ fn put_with_a_context_replaces_a_register_unless_that_has_changed() {
     harness.fetched_from(C, Some(&first));
     let seen = harness.context(&first);
     let with_context = |nonce| {
-        Request::Write(Write { operation: operation(nonce), ..put_with(Some(seen.clone()), "newer") })
+        KeyRequest::Write(Write { operation: operation(nonce), ..put_with(Some(seen.clone()), "newer") })
     };
     run_disk(&mut harness);
     send_ordinary(&mut harness, with_context(2));
@@ -258,7 +258,7 @@ fn read_first_confirms_a_state_that_only_one_replica_has() {
     let mut harness = Harness::new();
     let state = proposed(&mut harness, put_if(Condition::Absent, 1));
     run_disk(&mut harness);
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     run_disk(&mut harness);
     let out = harness.fetched_from(B, None);
     assert_eq!(sent_to(B, &out), std::slice::from_ref(&state), "no answer yet");

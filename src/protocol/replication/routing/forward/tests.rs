@@ -4,7 +4,7 @@ use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{
-    Answer, Code, Mutation, Outcome, Problem, Replace, Request, Write, Written,
+    Answer, Code, KeyRequest, Mutation, Outcome, Problem, Replace, Write, Written,
 };
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
@@ -26,12 +26,12 @@ fn refused(code: Code) -> Answer {
     Answer::Written(uncommitted(Outcome::NotApplied, Problem::new(code, "no")))
 }
 
-fn write() -> Request {
-    Request::Write(put("v1"))
+fn write() -> KeyRequest {
+    KeyRequest::Write(put("v1"))
 }
 
-fn attempt(attempt: u32) -> Request {
-    Request::Write(Write { attempt, ..put("v1") })
+fn attempt(attempt: u32) -> KeyRequest {
+    KeyRequest::Write(Write { attempt, ..put("v1") })
 }
 
 fn committed() -> Answer {
@@ -92,7 +92,7 @@ fn operation_from_the_future_is_refused_even_if_it_was_forwarded() {
     let starting_in_an_hour = |attempt| {
         let started = starling_core::time::WallTime(WALL.0 + 3_600_000);
         let operation = starling_core::causality::OperationId { started, nonce: 1 };
-        Request::Write(Write { operation, attempt, ..put("v1") })
+        KeyRequest::Write(Write { operation, attempt, ..put("v1") })
     };
     // The client cannot resynchronise with this node, so it is told to try another.
     for attempt in [1, 2] {
@@ -116,7 +116,7 @@ fn operation_from_the_future_is_refused_even_if_it_was_forwarded() {
 #[test]
 fn write_that_cannot_be_forwarded_waits_for_the_first_pings() {
     let mut harness = Harness::new();
-    let write = Request::Write(Write { w: starling_core::wire::client::Level::One, ..put("v1") });
+    let write = KeyRequest::Write(Write { w: starling_core::wire::client::Level::One, ..put("v1") });
     (harness.peers.unreachable, harness.peers.awaits_first_pings) = (vec![B, C], true);
     assert_eq!(outcome(&harness.send_request(write.clone())), (Outcome::NotApplied, Some(Code::NotReady)));
     (harness.peers.is_time_unknown, harness.peers.awaits_first_pings) = (true, false);
@@ -248,7 +248,7 @@ fn response_from_a_node_that_was_not_asked_is_ignored() {
 #[test]
 fn forwarded_read_fails_at_its_deadline() {
     let (mut harness, _) = non_replica();
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     let out = harness.wait_for(TIMEOUT);
     let answer = read_answer(&out);
     assert_eq!((answer.available, answer.problem.map(|p| p.code)), (false, Some(Code::Timeout)));
@@ -263,7 +263,7 @@ fn retried_update_bypasses_the_earlier_replicas_until_they_reply() {
     let replicas = replicas_of(&key);
     let is_forwarded_to = |harness: &mut Harness, attempt, replica| {
         let mutation = Mutation::Replace(Replace { reserve: Replace::RESERVATION_MAX, ..Replace::FETCH });
-        let update = Request::Write(Write { key: key.clone(), attempt, mutation, ..put("") });
+        let update = KeyRequest::Write(Write { key: key.clone(), attempt, mutation, ..put("") });
         harness.send_request(update.clone()) == [harness.forward(replica, TIMEOUT * 7 / 8, update)]
     };
     assert!(is_forwarded_to(&mut harness, 1, replicas[0]));
@@ -286,12 +286,12 @@ fn replica_with_a_skewed_clock_forwards_writes_but_not_reads() {
     };
     let out = harness.send_request(write());
     assert_eq!(out, [harness.forward(first, TIMEOUT * 7 / 8, write())]);
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     assert_eq!(harness.disk_requests.len(), 1, "the read is executed here");
     harness.receive_forwarded(B, 5, write());
     assert_eq!(harness.disk_requests.len(), 2, "a forwarded write is not forwarded again");
     harness.peers.unreachable = vec![B, C];
-    harness.send_request(Request::Write(Write { w: starling_core::wire::client::Level::One, ..put("v") }));
+    harness.send_request(Write { w: starling_core::wire::client::Level::One, ..put("v") });
     assert_eq!(harness.disk_requests.len(), 3, "no other replica is reachable");
 }
 
@@ -302,13 +302,13 @@ fn replica_that_has_not_copied_its_slot_yet_coordinates_no_writes() {
     harness.send_request(write());
     harness.receive_forwarded(B, 5, write());
     assert_eq!(harness.disk_requests.len(), 0);
-    harness.send_request(Request::Read(get()));
+    harness.send_request(get());
     assert_eq!(harness.disk_requests.len(), 1);
 }
 
 #[test]
 fn increment_goes_to_a_second_replica_only_after_the_first_has_refused_it() {
-    let increment = |attempt| Request::Write(Write { attempt, ..increment(5) });
+    let increment = |attempt| KeyRequest::Write(Write { attempt, ..increment(5) });
     let (mut harness, replicas) = non_replica();
     let out = harness.send_request(increment(1));
     assert_eq!(out, [harness.forward(replicas[0], TIMEOUT * 7 / 8, increment(1))]);
@@ -332,7 +332,7 @@ fn forwarded_increment_is_not_applied_locally_after_this_node_becomes_a_replica(
     // Late enough that this node cannot have received the increment before its last restart.
     harness.wait_for(Duration::from_secs(71));
     let operation = starling_core::causality::OperationId { started: harness.now.wall, nonce: 1 };
-    let increment = |attempt| Request::Write(Write { attempt, operation, ..increment(5) });
+    let increment = |attempt| KeyRequest::Write(Write { attempt, operation, ..increment(5) });
     harness.send_request(increment(1));
     harness.change_ring(&[OWN, B, C]);
     let out = harness.send_request(increment(2));
@@ -344,7 +344,7 @@ fn forwarded_increment_is_not_applied_locally_after_this_node_becomes_a_replica(
 fn closed_slot_on_the_only_replica_is_not_blamed_on_the_network() {
     let mut harness = Harness::with_members(&[OWN]);
     harness.make_unreadable(true);
-    let problem = read_answer(&harness.send_request(Request::Read(get()))).problem.unwrap();
+    let problem = read_answer(&harness.send_request(get())).problem.unwrap();
     assert_eq!(problem.code, Code::Unavailable);
     assert!(problem.message.contains("they are starting"), "{problem}");
 }

@@ -167,7 +167,7 @@ impl SimTarget {
         }
         for host in 0..self.world.cluster.hosts.len() {
             let (boot, request) =
-                (self.world.cluster.hosts[host].boot, Box::new(Request::Ring(self.wanted.clone())));
+                (self.world.cluster.hosts[host].boot, Box::new(Request::from(self.wanted.clone())));
             let event =
                 Event::Asked { host, boot, client: REQUEST_NUMBER, id: 0, deadline_ms: 1_000, request };
             self.world.cluster.queue.push_after(Duration::ZERO, event);
