@@ -40,7 +40,7 @@ tests:
           - exp_labels: { job: starling, node: n1, severity: warning }
             exp_annotations: { summary: "n1 has restarted at least 3 times in 30 minutes. Check its log." }
 
-  - name: a rolling upgrade fires no alerts
+  - name: a rolling restart with a new build fires no alerts
     interval: 15s
     input_series:
       - { series: 'starling_members_unreachable{job="starling", instance="a"}', values: 0x20 1 1 0 1 1 0 1 1 0x20 }

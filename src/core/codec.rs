@@ -3,13 +3,12 @@
 //! [`encode`] and [`decode`] use bincode with fixed-width little-endian integers and 64-bit lengths. Decoding
 //! works only on slices whose length has already been checked. It bounds every length prefix by the bytes
 //! actually present, and rejects trailing bytes. [`encode_named_into`] and [`decode_named`] use MessagePack
-//! with field names, for data that may gain fields.
+//! with field names, for stored data and invitations, which may gain fields.
 //!
 //! Use `serde_bytes` or [`bytes::Bytes`] for byte strings. They are copied as a block, whereas a plain
 //! `Vec<u8>` costs ten times as much under serde. Large values are not copied at all when they are decoded
 //! within [`sharing`].
 
-pub mod named;
 mod shared_bytes;
 
 use std::io::{self, Write};
@@ -95,12 +94,6 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 /// Decodes a value that takes up all of `bytes`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     options().with_limit(DECODED_BYTES_MAX).deserialize(bytes).map_err(|error| DecodeError(error.to_string()))
-}
-
-/// Decodes a message, and ignores any bytes after it: they are fields that a later release has added.
-pub fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let options = options().with_limit(DECODED_BYTES_MAX).allow_trailing_bytes();
-    options.deserialize(bytes).map_err(|error| DecodeError(error.to_string()))
 }
 
 /// Decodes a fixed-size value at the start of `bytes`, and returns it with the remaining bytes.

@@ -2,16 +2,8 @@
 //! [`frame`] delimits them on a stream.
 //!
 //! A frame is the bincode encoding of a [`ClientFrame`](client::ClientFrame), an [`AnswerFrame`](client::AnswerFrame)
-//! or a [`PeerMessage`](peer::PeerMessage). Where speed does not matter, a variant's body is
-//! [MessagePack with field names](crate::codec::named). These changes allow a rolling upgrade:
-//!
-//! * **A new message or variant** goes at the end of its enum. A node that cannot decode a request refuses it, and
-//!   skips such a peer message; the connection stays open. Never send a new variant in response to an old request.
-//! * **A new field in a named body** needs `#[serde(default)]`. Receivers ignore unknown fields.
-//! * **A new field in a bincode message** goes at the very end of the frame, and takes its default if the frame ends
-//!   before it. Receivers ignore trailing bytes.
-//!
-//! Any other change needs new ALPN names, and so an upgrade of all nodes at once.
+//! or a [`PeerMessage`](peer::PeerMessage). A release speaks one version of the protocol, which
+//! its ALPN names identify, so a change to any message needs new names in the next release.
 
 pub mod access;
 pub mod activity;

@@ -148,7 +148,7 @@ pub(super) async fn exchange_hellos(
     };
     future::or(received, timed_out).await?;
     let early_frames = frames.split_off(1.min(frames.len()));
-    let hello = match frames.first().map(|frame| codec::decode_message(frame)) {
+    let hello = match frames.first().map(|frame| codec::decode(frame)) {
         Some(Ok(PeerMessage::Hello(hello))) => hello,
         _ => return Err(violation("the first message was not a valid hello".to_owned())),
     };

@@ -118,7 +118,7 @@ async fn receive(
             return None;
         }
     }
-    codec::decode_message(&frames[index]).map_or_else(|_| unexpected(sender), Some)
+    codec::decode(&frames[index]).map_or_else(|_| unexpected(sender), Some)
 }
 
 fn unexpected<T>(sender: &LinkSender) -> Option<T> {

@@ -5,14 +5,13 @@ use starling_core::codec;
 use starling_core::id::NodeId;
 use starling_core::wire::link::LinkMessage;
 use starling_core::wire::peer::PeerMessage;
-use starling_transport::link::LinkSender;
+use starling_transport::link::{CloseCode, LinkSender};
 
 use super::driver::Driver;
 use super::open_links::Registration;
 use super::relay;
 
-/// Decodes a peer's frames and passes the messages to the node. A frame that does not decode is probably from a
-/// later release, so it counts as a lost message, and the link stays open.
+/// Decodes a peer's frames and passes the messages to the node. A frame that does not decode closes the link.
 pub(super) fn handle(
     driver: &Driver,
     peer: NodeId,
@@ -21,11 +20,15 @@ pub(super) fn handle(
 ) {
     let mut messages = Vec::with_capacity(frames.len());
     for frame in frames.drain(..) {
-        match codec::sharing(&frame, codec::decode_message) {
+        match codec::sharing(&frame, codec::decode) {
             Ok(PeerMessage::SlowDisk) => driver.on_slow_disk_of(peer),
             Ok(PeerMessage::Link(message)) => on_link_message(driver, peer, link, message),
             Ok(message) => messages.push(message),
-            Err(error) => tracing::debug!(%peer, "skipped an unknown message: {error}"),
+            Err(error) => {
+                tracing::warn!(%peer, "closed the link to a peer that sent a malformed message: {error}");
+                link.0.close(CloseCode::VIOLATION, "malformed peer frame");
+                break;
+            }
         }
     }
     driver.handle_peer_messages(peer, messages);

@@ -89,15 +89,10 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
         let has_expired = expiry.has_passed(&sender, driver.peers().endpoint());
         let fault_port = driver.client_faults().port_for(&identity);
         for frame in frames.drain(..) {
-            let Ok(ClientFrame { id, deadline_ms, mut request }) =
-                codec::sharing(&frame, codec::decode_message)
+            let Ok(ClientFrame { id, deadline_ms, mut request }) = codec::sharing(&frame, codec::decode)
             else {
-                let Ok(refusal) = ClientFrame::refuse_unknown(&frame) else {
-                    sender.close(CloseCode::VIOLATION, "malformed request frame");
-                    break;
-                };
-                answer(&sender, refusal.id, refusal.answer);
-                continue;
+                sender.close(CloseCode::VIOLATION, "malformed request frame");
+                break;
             };
             if let Request::Node(NodeRequest::DirectRead(read)) = &mut request {
                 // The other keys may be of other callers. The client asks a coordinator next, which gives the reason.

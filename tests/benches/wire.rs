@@ -40,7 +40,7 @@ fn compare<T: Serialize + DeserializeOwned>(name: &str, message: &T) {
     let fixed_ns = time(|| {
         fixed.clear();
         codec::encode_into(black_box(message), &mut fixed);
-        assert!(black_box(codec::decode_message::<T>(&fixed)).is_ok());
+        assert!(black_box(codec::decode::<T>(&fixed)).is_ok());
     });
     let named_ns = time(|| {
         named.clear();

@@ -1,6 +1,6 @@
 //! Pins the names of all fields and variants that serde reads or writes.
 //!
-//! Named message bodies, stored ring versions, JSON and the configuration identify fields by name, and most of them skip
+//! Stored ring versions, JSON and the configuration identify fields by name, and most of them skip
 //! unknown names. A renamed field would therefore be dropped silently. Rename it in Rust only, and keep its old
 //! name with `#[serde(rename = "...")]`. After adding or removing a field on purpose, `STARLING_BLESS=1` rewrites
 //! the golden file.

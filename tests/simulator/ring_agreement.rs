@@ -172,9 +172,7 @@ impl Cluster {
             self.network.push((from, to, message.clone()));
         }
         if is_calm || !self.rng.chance(150) {
-            let mut bytes = Vec::new();
-            codec::encode_named_into(&message, &mut bytes);
-            assert_eq!(codec::decode_named(&bytes).as_ref(), Ok(&message));
+            assert_eq!(codec::decode(&codec::encode(&message)).as_ref(), Ok(&message));
             self.with(to, |agreement, now, out| agreement.handle(now, from, message, out));
         }
     }

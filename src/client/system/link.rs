@@ -61,7 +61,7 @@ impl AnswerReceiver for Decoder {
         Box::pin(async move {
             receiver.next_batch(payloads).await.map_err(|error| link_problem(sender, &error))?;
             for payload in payloads.drain(..) {
-                frames.push(codec::decode_message(&payload).map_err(|error| {
+                frames.push(codec::decode(&payload).map_err(|error| {
                     // Later responses cannot be trusted either, so close the link. The node can be redialled.
                     LinkSender::close(sender, CloseCode::VIOLATION, "cannot decode a response");
                     let message =

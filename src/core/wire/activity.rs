@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 pub const KEY_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct ActivityRequest {
     /// Whether to take a [`DiskSample`], which reads some thousand record headers.
     pub samples_disk: bool,
@@ -18,7 +17,6 @@ pub struct ActivityRequest {
 
 /// Counters accumulate from the start of the process, so a rate takes two responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Activity {
     pub uptime_micros: u64,
     pub cpu_micros: u64,
@@ -43,7 +41,6 @@ pub struct Activity {
 
 /// One client's requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Usage {
     pub requests: u64,
     pub errors: u64,
@@ -52,7 +49,6 @@ pub struct Usage {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct SlowRequest {
     /// The node's uptime when it responded.
     pub ended_micros: u64,
@@ -65,7 +61,6 @@ pub struct SlowRequest {
 
 /// The records of some slots. Keys are hashed to slots, so they are a uniform sample of the cluster's keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct DiskSample {
     /// While the ring is unchanged, a node's samples of as many slots are of the same slots.
     pub slots: u32,

@@ -29,7 +29,6 @@ pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
 pub use super::write::{MapEdit, Mutation, Replace, Write};
 use crate::causality::{ContextToken, Dot, FieldTag, Item, Revision, Sibling};
-use crate::codec::named;
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::replicas::Replicas;
@@ -112,33 +111,33 @@ pub enum Answer {
     /// Response to `Explain`.
     Explained(Explanation),
     /// Response to `Topology`.
-    Topology(#[serde(with = "named")] Topology),
+    Topology(Topology),
     /// Response to `Status`.
-    Status(#[serde(with = "named")] Status),
+    Status(Status),
     /// Response to `Admin`.
-    Admin(#[serde(with = "named")] AdminAnswer),
+    Admin(AdminAnswer),
     /// The request was rejected before it started. Nothing was changed.
     Refused(Problem),
     /// Response to `Releases`: the versions of the node and of the peers that it has connected to.
-    Releases(#[serde(with = "named")] BTreeMap<NodeId, String>),
+    Releases(BTreeMap<NodeId, String>),
     /// Response to `Ring`.
-    Ring(#[serde(with = "named")] RingAnswer),
+    Ring(RingAnswer),
     /// Response to `ListKeys`.
-    Keys(#[serde(with = "named")] ListedKeys),
+    Keys(ListedKeys),
     /// Response to `ReadLocal`.
-    LocalRecord(#[serde(with = "named")] LocalRecord),
+    LocalRecord(LocalRecord),
     /// Response to `PollChanges`.
-    Changes(#[serde(with = "named")] ChangePage),
+    Changes(ChangePage),
     /// Response to `Settings`.
-    Settings(#[serde(with = "named")] NodeSettings),
+    Settings(NodeSettings),
     /// Response to `Insert`.
-    Inserted(#[serde(with = "named")] Inserted),
+    Inserted(Inserted),
     /// Response to `DirectRead`; `None` if the node cannot serve direct reads at present.
     Direct(Option<DirectReply>),
     /// Response to `Activity`.
-    Activity(#[serde(with = "named")] Box<Activity>),
+    Activity(Box<Activity>),
     /// Response to `Access`.
-    Access(#[serde(with = "named")] Box<AccessAnswer>),
+    Access(Box<AccessAnswer>),
 }
 
 impl Answer {

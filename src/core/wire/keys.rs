@@ -38,7 +38,6 @@ pub struct ListKeys {
     pub r: Level,
     /// Whether deleted keys are listed, as undecided. The replicas that reply may hold different tombstones, and a delete
     /// that only one of them has leaves its value readable on the others.
-    #[serde(default)]
     pub includes_deleted: bool,
 }
 
@@ -64,9 +63,6 @@ pub enum KeysMessage {
         digest: SlotDigest,
         range: KeyRange,
         keys_max: u32,
-        /// Whether the sender understands [`KeyPage::gaps`]. If not, a receiver with an unreadable slot refuses.
-        #[serde(default)]
-        accepts_gaps: bool,
     },
     /// Reply to `Ask`.
     Page {
@@ -156,6 +152,5 @@ pub struct KeyPage {
     /// The page covers the range up to and including this key; `None` if it covers the whole range.
     pub through: Option<Bytes>,
     /// The slots that the node cannot read, for example while it rebuilds them. The page says nothing about their keys.
-    #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
     pub gaps: SlotSet,
 }

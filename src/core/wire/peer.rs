@@ -46,7 +46,6 @@ use super::link::LinkMessage;
 use super::ring::RingMessage;
 use super::run_history::RunHistory;
 use crate::causality::{KindCheck, OperationId, Record, RecordHash};
-use crate::codec::named;
 use crate::consensus::Ballot;
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
 use crate::ring::entry::{Entry, Name};
@@ -63,7 +62,7 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(60);
 pub enum PeerMessage {
     /// Identifies the sender. The transport layer handles this message itself, and passes on a peer's other
     /// messages only after its `Hello`.
-    Hello(#[serde(with = "named")] Hello),
+    Hello(Hello),
     /// Asks a replica to merge a record and reply once it is durable.
     Replicate {
         request: RequestId,
@@ -175,21 +174,21 @@ pub enum PeerMessage {
         slots: Vec<Slot>,
     },
     /// Ring versions; see [`ring`](super::ring).
-    Ring(#[serde(with = "named")] RingMessage),
+    Ring(RingMessage),
     /// Key listings; see [`keys`](super::keys).
-    Keys(#[serde(with = "named")] KeysMessage),
+    Keys(KeysMessage),
     /// Watches; see [`changes`](super::changes).
-    History(#[serde(with = "named")] HistoryMessage),
+    History(HistoryMessage),
     /// Reply to a `Fetch` whose hash matched, or the vote for a register's state in a `Replicate`.
     Equal(Equal),
     /// Bulk inserts; see [`insert`](super::insert).
     Insert(InsertMessage),
     /// The sender's past, which follows its `Hello`. The transport layer checks it before it uses the link.
-    RunHistory(#[serde(with = "named")] RunHistory),
+    RunHistory(RunHistory),
     /// The sender's disk is slow. The transport layer handles this message too.
     SlowDisk,
     /// For the transport layer; see [`link`](super::link).
-    Link(#[serde(with = "named")] LinkMessage),
+    Link(LinkMessage),
 }
 
 /// Why a record is sent to a replica.

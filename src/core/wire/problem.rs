@@ -1,10 +1,9 @@
 //! Errors as clients see them: a stable code, a message for people, and sometimes a reason for the client library.
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::causality::Refusal;
-use crate::codec::{self, named};
 
 /// An error reported by a node or the client library: a machine-readable code and a message.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
@@ -14,7 +13,6 @@ pub struct Problem {
     pub code: Code,
     /// A human-readable description of what happened and what to do about it.
     pub message: String,
-    #[serde(serialize_with = "named::serialize", deserialize_with = "known_reason")]
     reason: Option<Box<Reason>>,
 }
 
@@ -36,11 +34,6 @@ pub enum Reason {
     },
     /// The node has not heard of the node that a ring change adds, or that node may not join.
     CannotJoin,
-}
-
-/// Drops a reason that only a later release knows. The code and the message still describe the problem.
-fn known_reason<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Reason>>, D::Error> {
-    Ok(codec::decode_named(<&[u8]>::deserialize(deserializer)?).unwrap_or_default())
 }
 
 impl Problem {
@@ -199,15 +192,12 @@ impl Code {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec;
 
     #[test]
-    fn reasons_survive_the_encoding_unless_they_are_unknown() {
+    fn reasons_survive_the_encoding() {
         let problem = Problem::from(Refusal::IsAMap);
         assert!(codec::decode::<Problem>(&codec::encode(&problem)).unwrap().is(&Reason::KeyIsAMap));
-        let mut later = Vec::new();
-        codec::encode_named_into("LaterReason", &mut later);
-        let bytes = codec::encode(&(Code::BadRequest, "no", later));
-        assert_eq!(codec::decode(&bytes), Ok(Problem::new(Code::BadRequest, "no")));
     }
 
     #[test]

@@ -10,7 +10,6 @@ use super::client::{
     RingRequest, Write,
 };
 use super::link::Relay;
-use crate::codec::named;
 
 /// A client request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,9 +35,9 @@ pub enum KeyRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RangeRequest {
     /// Lists keys in order.
-    ListKeys(#[serde(with = "named")] ListKeys),
+    ListKeys(ListKeys),
     /// Fetches the next changes for a watch.
-    PollChanges(#[serde(with = "named")] PollChanges),
+    PollChanges(PollChanges),
     /// Bulk insert. Skips keys that already exist.
     Insert(Insert),
 }
@@ -52,9 +51,9 @@ pub enum NodeRequest {
     /// Fetches the node's status.
     Status,
     /// Fetches the ring, and optionally requests a ring change.
-    Ring(#[serde(with = "named")] RingRequest),
+    Ring(RingRequest),
     /// Fetches the node's local record of a key.
-    ReadLocal(#[serde(with = "named")] ReadLocal),
+    ReadLocal(ReadLocal),
     /// One replica's part of a read that the client coordinates.
     DirectRead(DirectRead),
 }
@@ -63,20 +62,20 @@ pub enum NodeRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServerRequest {
     /// Requires the admin role.
-    Admin(#[serde(with = "named")] AdminRequest),
+    Admin(AdminRequest),
     /// Fetches the Starling version of each node.
     Releases,
     /// Fetches the node's settings.
     Settings,
     /// Starts injecting faults into client writes, or with `None`, stops. The node must have been started with
     /// `--faults`.
-    SetClientFaults(#[serde(with = "named")] Option<ClientFaultSource>),
+    SetClientFaults(Option<ClientFaultSource>),
     /// Fetches what the node is doing.
-    Activity(#[serde(with = "named")] ActivityRequest),
+    Activity(ActivityRequest),
     /// Reads or edits the access list.
-    Access(#[serde(with = "named")] Box<AccessRequest>),
+    Access(Box<AccessRequest>),
     /// Passes a question on to another node.
-    Relay(#[serde(with = "named")] Relay),
+    Relay(Relay),
 }
 
 impl Request {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct NodeSettings {
     /// The effective values of the settings that normally match across nodes, by name. Tokens are replaced
     /// by fingerprints.

@@ -1,12 +1,12 @@
-//! Checks that every request, response and peer message survives its encoding, and that messages can evolve.
+//! Checks that every request, response and peer message survives its encoding.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use super::antientropy::AntiEntropyMessage;
 use super::boot::LogProgress;
@@ -25,7 +25,7 @@ use crate::causality::{
     Condition, ContextToken, Dot, Expected, FieldTag, Item, OperationId, Record, RecordHash, Revision,
     Sibling,
 };
-use crate::codec::{self, named};
+use crate::codec;
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId, Place, RequestId};
 use crate::ring::edit::{self, RingEdit};
 use crate::ring::entry::{Entry, Name, Phase};
@@ -414,25 +414,10 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         ("no-hints", PeerMessage::NoHints { request, slots: vec![slot] }),
         ("ring", PeerMessage::Ring(RingMessage::Newest { version: RingVersion::FIRST })),
         ("ring-with-replicas", PeerMessage::Ring(RingMessage::Snapshot { ring: ring_with_replicas() })),
-        (
-            "keys",
-            PeerMessage::Keys(KeysMessage::Ask {
-                request,
-                digest,
-                range: range(),
-                keys_max: 9,
-                accepts_gaps: true,
-            }),
-        ),
+        ("keys", PeerMessage::Keys(KeysMessage::Ask { request, digest, range: range(), keys_max: 9 })),
         (
             "keys-in-reverse",
-            PeerMessage::Keys(KeysMessage::Ask {
-                request,
-                digest,
-                range: reverse_range(),
-                keys_max: 9,
-                accepts_gaps: true,
-            }),
+            PeerMessage::Keys(KeysMessage::Ask { request, digest, range: reverse_range(), keys_max: 9 }),
         ),
         ("history", PeerMessage::History(HistoryMessage::Ask { request, directory: None, query })),
         ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time: None })),
@@ -462,17 +447,13 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         .collect()
 }
 
-/// Checks that each message decodes to itself, also with a field appended, and does not decode when truncated.
+/// Checks that each message decodes to itself, and does not decode when truncated or extended.
 fn check<T: Debug + PartialEq + Serialize + DeserializeOwned>(messages: Vec<(impl AsRef<str>, T)>) {
     for (name, message) in &messages {
         let (name, bytes) = (name.as_ref(), codec::encode(message));
-        assert_eq!(codec::decode_message(&bytes).as_ref(), Ok(message), "{name}");
-        assert_eq!(
-            codec::decode_message(&codec::encode(&(message, "later"))).as_ref(),
-            Ok(message),
-            "{name}"
-        );
-        let is_rejected = |end| codec::decode_message::<T>(&bytes[..end]).is_err();
+        assert_eq!(codec::decode(&bytes).as_ref(), Ok(message), "{name}");
+        assert!(codec::decode::<T>(&[&bytes[..], &[0]].concat()).is_err(), "{name} decodes when extended");
+        let is_rejected = |end| codec::decode::<T>(&bytes[..end]).is_err();
         assert!((0..bytes.len()).all(is_rejected), "{name} decodes when truncated");
     }
 }
@@ -484,7 +465,7 @@ fn every_message_survives_its_encoding() {
     check(peer_messages());
 }
 
-/// `STARLING_BLESS=1` rewrites the file. A changed line must follow the rules in [`crate::wire`], or needs a new ALPN.
+/// `STARLING_BLESS=1` rewrites the file. A changed line needs new ALPN names in the next release.
 #[test]
 fn every_message_has_its_pinned_bytes() {
     fn lines<T: Serialize>(kind: &str, messages: Vec<(impl AsRef<str>, T)>) -> String {
@@ -511,30 +492,12 @@ fn corrupt_messages_never_panic() {
         let is_rejected = |mut frame: Vec<u8>| {
             let at = rng.index(frame.len());
             frame[at] = [0xff, rng.bits() as u8][rng.index(2)];
-            codec::decode_message::<T>(&frame).is_err()
+            codec::decode::<T>(&frame).is_err()
         };
         frames.map(is_rejected).filter(|is_rejected| *is_rejected).count()
     }
     let rng = &mut Rng::from_number(1);
     assert!(mutate(requests(), rng) > 0 && mutate(answers(), rng) > 0 && mutate(peer_messages(), rng) > 0);
-}
-
-#[test]
-fn named_bodies_can_gain_fields() {
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct LaterReadLocal {
-        #[serde(default)]
-        limit: u32,
-        key: Bytes,
-    }
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct LaterRequest(u32, #[serde(with = "named")] LaterReadLocal);
-
-    let request = Request::from(ReadLocal { key: key() });
-    let LaterRequest(variant, body) = codec::decode_message(&codec::encode(&request)).unwrap();
-    assert_eq!(body, LaterReadLocal { limit: 0, key: key() });
-    let later = codec::encode(&LaterRequest(variant, LaterReadLocal { limit: 7, ..body }));
-    assert_eq!(codec::decode_message(&later), Ok(request));
 }
 
 #[test]
@@ -547,7 +510,7 @@ fn large_values_share_their_frame() {
         MapEdit::field(key(), value.clone()).into(),
     ] {
         let frame = Bytes::from(codec::encode(&mutation));
-        let decoded: Mutation = codec::sharing(&frame, codec::decode_message).unwrap();
+        let decoded: Mutation = codec::sharing(&frame, codec::decode).unwrap();
         assert!(frame.as_ptr_range().contains(&decoded.value().unwrap().as_ptr()));
     }
 }

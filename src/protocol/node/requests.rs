@@ -149,11 +149,9 @@ impl Node {
 
     fn on_keys_message(&mut self, now: Now, from: NodeId, message: KeysMessage, out: &mut Vec<Output>) {
         match message {
-            KeysMessage::Ask { request, digest, range, keys_max, accepts_gaps } => {
+            KeysMessage::Ask { request, digest, range, keys_max } => {
                 self.serve(now, (from, request), out, |_, env| {
-                    if let Err(reason) =
-                        key_pages::read(from, request, digest, range, keys_max, accepts_gaps, env)
-                    {
+                    if let Err(reason) = key_pages::read(from, request, digest, range, keys_max, env) {
                         env.node.refuse(from, request, reason);
                     }
                 })

@@ -190,7 +190,7 @@ pub(super) fn check_expiry(record: &Record, node: &LocalNode<'_>) -> Result<(), 
     }
 }
 
-/// Every version of the client library reacts to this code by fetching node time and starting over.
+/// The client library reacts to this code by fetching node time and starting over.
 fn wrong_estimate(error_ms: i64) -> Problem {
     let direction = if error_ms < 0 { "behind" } else { "ahead of" };
     let message =

@@ -4,25 +4,22 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, ConnectionError, SendStream};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use starling::protocol::codec;
-use starling::protocol::id::{Incarnation, Lsn, NodeId, RequestId};
+use starling::protocol::id::{Incarnation, Lsn, NodeId};
 use starling::protocol::ring::entry::Name;
-use starling::protocol::ring::view::SlotDigest;
 use starling::protocol::rng::Rng;
 use starling::protocol::wire::boot::BootRecord;
-use starling::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, NodeRequest, Request};
 use starling::protocol::wire::link::{Authentication, LinkMessage};
 use starling::protocol::wire::peer::{Hello, PeerMessage};
 use starling::protocol::wire::run_history::RunHistory;
 use starling::transport::authority::Issued;
 use starling::transport::runtime::AsyncStd;
 use starling::transport::tls::default_provider;
-use starling::transport::{CloseCode, Endpoint, EndpointOptions, Link, LinkError, Protocol};
+use starling::transport::{CloseCode, Endpoint, EndpointOptions, LinkError, Protocol};
 
 use super::*;
 
@@ -174,8 +171,7 @@ fn malformed_frame_closes_the_connection() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let credentials = target.credentials(Role::Admin);
     let mut rng = Rng::from_number(7);
-    // Longer garbage could be a request from a later release, which is refused without closing the link.
-    for bytes in [0, 1, 9, 15] {
+    for bytes in [0, 1, 9, 15, 100_000] {
         let garbage: Vec<u8> = (0..bytes).map(|_| rng.below(256) as u8).collect();
         let ended = block_on(async {
             let endpoint = Endpoint::bind(any, &credentials, EndpointOptions::dialling_only()).unwrap();
@@ -212,57 +208,14 @@ fn peer_without_a_valid_hello_is_refused() {
     target.assert_unharmed();
 }
 
-/// Sends a message that only a later release would understand, then `known`, which must still get a response.
-/// Returns the frames received until `is_last` matches.
-async fn send_unknown(link: &mut Link, known: &[u8], is_last: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
-    link.sender
-        .push(|out| codec::encode_into(&(77_u64, 60_000_u32, 60_000_u32, vec![7_u8; 100_000]), out))
-        .unwrap();
-    link.sender.push(|out| out.extend_from_slice(known)).unwrap();
-    let (mut all, mut frames) = (Vec::new(), Vec::new());
-    while !all.last().is_some_and(|frame: &Bytes| is_last(frame)) {
-        link.receiver.next_batch(&mut frames).await.unwrap();
-        all.append(&mut frames);
-    }
-    all
-}
-
 #[test]
-fn unknown_request_is_rejected_without_closing_the_connection() {
-    let mut target = TestNode::start();
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let endpoint =
-        Endpoint::bind(any, &target.credentials(Role::Reader), EndpointOptions::dialling_only()).unwrap();
-    let answers = block_on(async {
-        let mut link = endpoint.connect(target.address(), Protocol::Client).await.unwrap();
-        let known = codec::encode(&ClientFrame {
-            id: 78,
-            deadline_ms: 1_000,
-            request: Request::Node(NodeRequest::Topology),
-        });
-        let decode = |frame: &[u8]| codec::decode::<AnswerFrame>(frame).unwrap();
-        let frames = send_unknown(&mut link, &known, |frame| decode(frame).id == 78).await;
-        frames.iter().map(|frame| decode(frame)).collect::<Vec<_>>()
-    });
-    let [
-        AnswerFrame { id: 77, answer: Answer::Refused(problem) },
-        AnswerFrame { answer: Answer::Topology(_), .. },
-    ] = &answers[..]
-    else {
-        panic!("{answers:?}")
-    };
-    assert!(problem.message.contains("upgrade the node"), "{problem}");
-    target.assert_unharmed();
-}
-
-#[test]
-fn unknown_peer_message_is_skipped_without_closing_the_link() {
+fn malformed_peer_message_closes_the_link() {
     let mut target = TestNode::start();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let peer = target.authority().issue_node("starling", "n2").unwrap().credentials().unwrap();
     let options = EndpointOptions { accepts: false, ..EndpointOptions::default() };
     let endpoint = Endpoint::bind(any, &peer, options).unwrap();
-    block_on(async {
+    let ended = block_on(async {
         let mut link = endpoint.connect(target.address(), Protocol::Peer).await.unwrap();
         let encode = |message: PeerMessage| codec::encode(&message);
         let name = Name::new("n2").unwrap();
@@ -280,21 +233,15 @@ fn unknown_peer_message_is_skipped_without_closing_the_link() {
         link.sender.push(|out| out.extend_from_slice(&encode(history))).unwrap();
         let method = PeerMessage::Link(LinkMessage::Authenticates(Authentication::OwnCa));
         link.sender.push(|out| out.extend_from_slice(&encode(method))).unwrap();
-        // The node rejects this request because its digest matches no slot.
-        let (request, digest, key) = (RequestId(5), SlotDigest(0), Bytes::from_static(b"key"));
-        let fetch = encode(PeerMessage::Fetch {
-            request,
-            digest,
-            key,
-            known: None,
-            wants_time: false,
-            attempt: None,
-        });
-        send_unknown(&mut link, &fetch, |frame| {
-            matches!(codec::decode(frame), Ok(PeerMessage::Refused { request: RequestId(5), .. }))
-        })
-        .await
+        link.sender.push(|out| out.extend_from_slice(b"nonsense")).unwrap();
+        loop {
+            if let Err(error) = link.receiver.next_batch(&mut Vec::new()).await {
+                return error;
+            }
+        }
     });
+    let LinkError::ClosedThere { code, reason } = ended else { panic!("{ended}") };
+    assert_eq!((code, &*reason), (CloseCode::VIOLATION, "malformed peer frame"));
     target.assert_unharmed();
 }
 

@@ -120,13 +120,9 @@ mod tests {
         let finished = joint.finish().unwrap();
         let released = finished.release(&[NodeId(0)], false).unwrap();
         for pair in [stable, preparing, joint, finished, released].windows(2) {
-            let mut bytes = Vec::new();
-            codec::encode_named_into(&RingDelta::between(&pair[0], &pair[1]).unwrap(), &mut bytes);
+            let bytes = codec::encode(&RingDelta::between(&pair[0], &pair[1]).unwrap());
             assert!(bytes.len() < 200, "{} bytes", bytes.len());
-            assert_eq!(
-                codec::decode_named::<RingDelta>(&bytes).unwrap().apply(&pair[0]).as_ref(),
-                Some(&pair[1])
-            );
+            assert_eq!(codec::decode::<RingDelta>(&bytes).unwrap().apply(&pair[0]).as_ref(), Some(&pair[1]));
         }
     }
 }

@@ -16,18 +16,17 @@ use crate::replication::env::ReplicationEnv;
 ///
 /// # Errors
 /// Refuses if the two nodes disagree about the ring, if the disk is overloaded, or if this node cannot serve
-/// reads for any of its slots. Unless the coordinator `accepts_gaps`, one unreadable slot is enough to refuse.
+/// reads for any of its slots.
 pub fn read(
     from: NodeId,
     request: RequestId,
     digest: SlotDigest,
     range: KeyRange,
     keys_max: u32,
-    accepts_gaps: bool,
     env: &mut ReplicationEnv<'_>,
 ) -> Result<(), PeerRefusal> {
     let gaps = unreadable_slots(digest, env)?;
-    if !gaps.is_empty() && (!accepts_gaps || gaps == env.node.slots.view.replicated_slots(env.node.id)) {
+    if !gaps.is_empty() && gaps == env.node.slots.view.replicated_slots(env.node.id) {
         return Err(PeerRefusal::Rebuilding);
     }
     if env.node.is_disk_behind() {

@@ -66,9 +66,9 @@ impl Listing {
             let (request, range) = (self.request, self.ask.range.clone());
             if replica == env.node.id {
                 // If this node cannot reply now, the other replicas must form the quorum.
-                let _ = key_pages::read(replica, request, digest, range, keys_max, true, env);
+                let _ = key_pages::read(replica, request, digest, range, keys_max, env);
             } else if env.node.can_reach(replica) {
-                let message = KeysMessage::Ask { request, digest, range, keys_max, accepts_gaps: true };
+                let message = KeysMessage::Ask { request, digest, range, keys_max };
                 env.node.send(replica, PeerMessage::Keys(message));
             }
         }

@@ -214,26 +214,23 @@ fn page_does_not_count_for_its_gaps() {
 }
 
 #[test]
-fn unreadable_slot_is_a_gap_or_a_reason_to_refuse() {
+fn unreadable_slot_is_a_gap_unless_it_is_lost_during_the_read() {
     let mut harness = Harness::new();
     let (digest, request) = (harness.view.digest(), RequestId(1));
-    let read = |harness: &mut Harness, digest, accepts_gaps| {
+    let read = |harness: &mut Harness, digest| {
         let mut result = Ok(());
-        harness.with_env(|_, env| {
-            result = key_pages::read(B, request, digest, KeyRange::default(), 9, accepts_gaps, env)
-        });
+        harness.with_env(|_, env| result = key_pages::read(B, request, digest, KeyRange::default(), 9, env));
         harness.disk_requests.clear();
         result
     };
     let purpose =
         |gaps| Some(DiskPurpose::Replica(ReplicaPurpose::ListKeys { from: B, request, digest, gaps }));
-    assert_eq!(read(&mut harness, digest, false), Ok(()));
+    assert_eq!(read(&mut harness, digest), Ok(()));
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), purpose(SlotSet::new()));
-    assert!(matches!(read(&mut harness, SlotDigest(7), true), Err(PeerRefusal::OtherRing(_))));
+    assert!(matches!(read(&mut harness, SlotDigest(7)), Err(PeerRefusal::OtherRing(_))));
     harness.make_unreadable(false);
     let gaps = SlotSet::from_iter([Slot::of_key(&key())]);
-    assert_eq!(read(&mut harness, digest, false), Err(PeerRefusal::Rebuilding));
-    assert_eq!(read(&mut harness, digest, true), Ok(()));
+    assert_eq!(read(&mut harness, digest), Ok(()));
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(2)), purpose(gaps.clone()));
     harness.with_env(|_, env| {
         let stored = KeyPage { keys: vec![(key(), Values)], ..KeyPage::default() };
