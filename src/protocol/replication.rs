@@ -24,7 +24,7 @@
 //! | `put`, `get` | quorum writes and reads |
 //! | `replicate`, `writes`, `reads`, `retries` | their steps |
 //! | `replica` | serves the requests of other coordinators |
-//! | `round` | sends, resends and gives up |
+//! | `round`, `replies` | sends, resends and gives up; collects replies |
 //! | `operation`, `request`, `answer` | the events, requests and responses of all operations |
 //! | `env`, `state`, `time`, `quorum` | the state that operations borrow, clock checks, and counting replies |
 
@@ -47,6 +47,7 @@ pub mod reads;
 mod registers;
 pub mod replica;
 mod replicate;
+mod replies;
 mod request;
 pub mod retries;
 mod round;

@@ -15,6 +15,7 @@ use crate::disk_tracker::{DiskPurpose, EqualReply, Reply};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::Event;
 use crate::replication::quorum::{Quorum, QuorumStatus, ReplicaIds};
+use crate::replication::replies::Replies;
 use crate::replication::retries::pins;
 use crate::replication::round::{Round, Timeout};
 use crate::replication::time::Dispute;
@@ -43,7 +44,7 @@ pub(crate) struct QuorumRead {
     deferred: ReplicaIds,
     /// In a digest read, the local record and the hash that was sent to the other replicas.
     known: Option<(RecordHash, Record)>,
-    replies: SmallVec<[(NodeId, Reply); 2]>,
+    replies: Replies,
     /// Replicas that were asked again because their first reply was outdated: it came from before a GC round
     /// that another replica has completed.
     outdated: Vec<NodeId>,
@@ -144,7 +145,7 @@ impl QuorumRead {
             refused: Vec::new(),
             deferred: chosen,
             known: None,
-            replies: SmallVec::new(),
+            replies: Replies::default(),
             outdated: Vec::new(),
             dispute: None,
             started: now,
@@ -192,8 +193,7 @@ impl QuorumRead {
         reply: Reply,
         env: &mut ReplicationEnv<'_>,
     ) -> QuorumStatus {
-        if self.was_asked(from) && self.counts(&reply) && !self.replies.iter().any(|(node, _)| *node == from)
-        {
+        if self.was_asked(from) && self.counts(&reply) && !self.replies.has(from) {
             if from == env.node.id && !env.node.slots.is_readable(&self.key) {
                 // This node stopped serving reads for the slot while the disk read was in flight.
                 self.round.quorum.decline(from);
@@ -204,14 +204,13 @@ impl QuorumRead {
                 self.known = reply.record.clone().map(|record| (record.hash(&self.key), record));
                 self.ask_deferred(self.known.as_ref().map(|(hash, _)| *hash), env);
             }
-            self.replies.push((from, reply));
-            self.round.quorum.accept(from);
-            self.withdraw_outdated_replies(env);
-            while let Some(dispute) = Dispute::among(&self.replies, self.started, false, &env.node) {
+            for replica in self.replies.add(from, reply, &mut self.round.quorum) {
+                self.ask_outdated_again(replica, env);
+            }
+            while let Some(dispute) =
+                self.replies.withdraw_disputed(self.started, false, &mut self.round.quorum, &env.node)
+            {
                 self.dispute = Some(dispute);
-                self.replies.retain(|(replica, _)| *replica != dispute.replica);
-                self.round.quorum.withdraw(dispute.replica);
-                self.round.quorum.decline(dispute.replica);
                 self.refused.push(dispute.replica);
                 if !self.round.is_possible(env) {
                     return QuorumStatus::Impossible;
@@ -233,30 +232,15 @@ impl QuorumRead {
         }
     }
 
-    /// Discards replies that predate a GC round which another replica has completed. They may contain a value
-    /// whose tombstone has been removed.
-    ///
-    /// Each such replica is asked once more. If its second reply is also outdated, the replica has lost the
-    /// GC epoch that it had agreed to, and is treated as having declined.
-    fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
-        let committed = self.replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
-        let is_outdated = |reply: &Reply| reply.raised < committed;
-        let outdated: ReplicaIds = self
-            .replies
-            .iter()
-            .filter(|(_, reply)| is_outdated(reply))
-            .map(|(replica, _)| *replica)
-            .collect();
-        self.replies.retain(|(_, reply)| !is_outdated(reply));
-        for replica in outdated {
-            self.round.quorum.withdraw(replica);
-            if self.outdated.contains(&replica) {
-                self.round.quorum.decline(replica);
-                self.ask_replacements(env);
-            } else {
-                self.outdated.push(replica);
-                self.ask(replica, None, env);
-            }
+    /// Asks a replica once more, because its reply predates a GC round. If its second reply does too, the replica has lost
+    /// the GC epoch that it had agreed to, and is treated as having declined.
+    fn ask_outdated_again(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) {
+        if self.outdated.contains(&replica) {
+            self.round.quorum.decline(replica);
+            self.ask_replacements(env);
+        } else {
+            self.outdated.push(replica);
+            self.ask(replica, None, env);
         }
     }
 
@@ -333,7 +317,7 @@ impl QuorumRead {
         let is_pinned = |(_, reply): &(NodeId, Reply)| {
             reply.record.as_ref().is_some_and(|record| record.is_pinned(operation))
         };
-        self.replies.iter().any(is_pinned) && !self.replies.iter().all(is_pinned)
+        self.replies.0.iter().any(is_pinned) && !self.replies.0.iter().all(is_pinned)
     }
 
     /// Whether a replica has no room to pin the retry.
@@ -350,7 +334,7 @@ impl QuorumRead {
 
     /// Merges the replies.
     pub(crate) fn finish(&mut self) -> MergedReplies {
-        let replies = std::mem::take(&mut self.replies);
+        let Replies(replies) = std::mem::take(&mut self.replies);
         let from = replies.iter().map(|(replica, _)| *replica).collect();
         let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
         let mut replies: SmallVec<[(NodeId, Option<Record>); 3]> =

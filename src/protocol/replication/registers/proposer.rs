@@ -23,8 +23,9 @@ use crate::membership::NodeTime;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::Event;
 use crate::replication::quorum::{Quorum, QuorumStatus};
+use crate::replication::replies::Replies;
 use crate::replication::round::{Round, Timeout};
-use crate::replication::time::{self, Dispute};
+use crate::replication::time;
 use crate::replication::wait::Wait;
 
 /// The initial limit on the random backoff after a ballot is pre-empted. The limit doubles with each further
@@ -87,7 +88,7 @@ pub(crate) struct RegisterProposer {
 #[derive(Debug)]
 enum Phase {
     /// Phase 1: collecting promises, along with each replica's record.
-    Preparing { replies: Vec<(NodeId, Reply)> },
+    Preparing { replies: Replies },
     /// Phase 2: asking the replicas to accept the next state.
     Accepting { state: Record, epoch: GcEpoch, decision: Option<Decision> },
 }
@@ -124,7 +125,7 @@ impl RegisterProposer {
         let fast = fast_ballot::suits(key, &write, env).then_some(Fast::Promising);
         let mut proposer = RegisterProposer::new(request, key, Some(write), seen, env);
         proposer.issue_ballot(env);
-        proposer.begin_phase(Phase::Preparing { replies: Vec::new() }, fast, env);
+        proposer.begin_phase(Phase::Preparing { replies: Replies::default() }, fast, env);
         proposer
     }
 
@@ -163,7 +164,7 @@ impl RegisterProposer {
             found: None,
             w: Level::Majority,
             ballot: Ballot { round: 0, actor: env.node.actor },
-            phase: Phase::Preparing { replies: Vec::new() },
+            phase: Phase::Preparing { replies: Replies::default() },
             phase_began: env.node.now.monotonic,
             fast: None,
             promise_wait: env.majority_latency(key).max(env.config.hedge_min),
@@ -206,7 +207,7 @@ impl RegisterProposer {
     /// Starts an ordinary ballot.
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
         self.issue_ballot(env);
-        self.begin_phase(Phase::Preparing { replies: Vec::new() }, None, env);
+        self.begin_phase(Phase::Preparing { replies: Replies::default() }, None, env);
     }
 
     /// Ballots are derived from node time. Tombstone GC can therefore remove a register along with its last
@@ -335,11 +336,9 @@ impl RegisterProposer {
         }
         match &mut self.phase {
             Phase::Preparing { replies } if record.promised() == Some(self.ballot) => {
-                if !replies.iter().any(|(replica, _)| *replica == from) {
-                    replies.push((from, reply));
-                    self.round.quorum.accept(from);
+                if !replies.has(from) && !replies.add(from, reply, &mut self.round.quorum).is_empty() {
+                    self.restart_soon(env);
                 }
-                self.withdraw_outdated_replies(env);
                 if let Some(problem) = self.withdraw_disputed_replies(env) {
                     return Step::Failed(problem);
                 }
@@ -355,22 +354,7 @@ impl RegisterProposer {
         self.step(env)
     }
 
-    /// Discards promises that predate a GC round which another replica has completed, and schedules a new
-    /// ballot. The records sent with those promises may contain data that the GC round removed.
-    fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
-        let Phase::Preparing { replies } = &mut self.phase else { return };
-        let committed = replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
-        let outdated: Vec<NodeId> = replies
-            .extract_if(.., |(_, reply)| reply.raised < committed)
-            .map(|(replica, _)| replica)
-            .collect();
-        if !outdated.is_empty() {
-            outdated.into_iter().for_each(|replica| self.round.quorum.withdraw(replica));
-            self.restart_soon(env);
-        }
-    }
-
-    /// Discards the promises of replicas that [dispute](Dispute) the time, if the decision depends on it. Returns the
+    /// Discards the promises of replicas that dispute the time, if the decision depends on it. Returns the
     /// error if too few replicas are left.
     fn withdraw_disputed_replies(&mut self, env: &ReplicationEnv<'_>) -> Option<Problem> {
         let Phase::Preparing { replies } = &mut self.phase else { return None };
@@ -378,10 +362,9 @@ impl RegisterProposer {
         if !writes_ttl && self.write.as_ref().is_some_and(|write| !write.guard.depends_on_values()) {
             return None;
         }
-        while let Some(dispute) = Dispute::among(replies, self.phase_began, writes_ttl, &env.node) {
-            replies.retain(|(replica, _)| *replica != dispute.replica);
-            self.round.quorum.withdraw(dispute.replica);
-            self.round.quorum.decline(dispute.replica);
+        while let Some(dispute) =
+            replies.withdraw_disputed(self.phase_began, writes_ttl, &mut self.round.quorum, &env.node)
+        {
             if !self.round.is_possible(env) {
                 return Some(dispute.problem(&env.node));
             }
@@ -399,9 +382,8 @@ impl RegisterProposer {
             Phase::Preparing { replies } => {
                 let replies = std::mem::take(replies);
                 // The read's record counts like a delayed promise, unless a GC round has completed since.
-                let found = self.found.as_ref();
-                let found =
-                    found.filter(|found| replies.iter().all(|(_, reply)| reply.committed <= found.epoch));
+                let found = self.found.as_ref().filter(|found| replies.committed() <= found.epoch);
+                let Replies(replies) = replies;
                 let epochs =
                     replies.iter().map(|(_, reply)| reply.raised).chain(found.map(|found| found.epoch));
                 let epoch = epochs.min().unwrap_or_default();
@@ -463,7 +445,7 @@ impl RegisterProposer {
         match reason {
             // Unlike an ordinary ballot, a fast one cannot delete on a full disk.
             PeerRefusal::OtherState | PeerRefusal::DiskFull if self.is_unconfirmed() => {
-                planted!(FastBallotReused => { self.begin_phase(Phase::Preparing { replies: Vec::new() }, None, env); return Step::Pending });
+                planted!(FastBallotReused => { self.begin_phase(Phase::Preparing { replies: Replies::default() }, None, env); return Step::Pending });
                 self.begin_ballot(env);
                 Step::Pending
             }
