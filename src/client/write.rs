@@ -4,4 +4,5 @@ mod attempts;
 pub(crate) mod outcome;
 pub(crate) mod plan;
 pub(crate) mod replace;
+pub(crate) mod response;
 pub(crate) mod send;

@@ -37,8 +37,8 @@ pub use operation::{
 pub use record::{
     Announcement, Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, FieldTag, Guard,
     IndexState, Item, KindCheck, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, MergeKind,
-    PINS_MAX, Put, PutKind, Record, RecordHash, RecordSummary, Refusal, Revision, WriteKind, lease_holder,
-    lease_value, number_in,
+    PINS_MAX, Proposal, Put, PutKind, Record, RecordHash, RecordSummary, Refusal, Revision, WriteKind,
+    lease_holder, lease_value, number_in,
 };
 pub use session::{Session, is_same_session};
 pub use siblings::Sibling;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{DirectRead, KeyRequest, NodeRequest, Replace, Request};
+use starling_core::wire::client::{DirectRead, KeyRequest, Mutation, NodeRequest, Request};
 use starling_core::wire::direct_read::Skipped;
 use starling_core::wire::frame::LARGE_BYTES;
 
@@ -116,9 +116,7 @@ impl ReplyBudget {
                     return Some(input);
                 }
             },
-            Request::Key(KeyRequest::Write(write))
-                if write.mutation.as_replace().is_some_and(Replace::is_fetch) =>
-            {
+            Request::Key(KeyRequest::Write(write)) if write.mutation == Mutation::Fetch => {
                 (record_bytes(&write.key), timeout)
             }
             _ => return Some(input),

@@ -12,7 +12,7 @@ use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::activity::{Activity, SlowRequest};
 use starling_core::wire::client::{
-    Answer, Code, KeyRequest, NodeRequest, Outcome, RangeRequest, Request, value_bytes,
+    Answer, Code, KeyRequest, NodeRequest, RangeRequest, Request, value_bytes,
 };
 use starling_core::wire::direct_read::DirectKey;
 use starling_transport::meter::Meter;
@@ -83,9 +83,7 @@ impl RequestTracker {
 
     pub(super) fn end(&mut self, id: ClientRequestId, answer: &Answer, client: Option<&Meter>, now: Moment) {
         let Some(request) = self.in_flight.remove(&id) else { return };
-        // A failed precondition is a normal result, not an error.
-        let is_decided = matches!(answer, Answer::Written(written) if written.outcome == Outcome::Committed || written.found.is_some());
-        let error = answer.problem().filter(|_| !is_decided).map(|problem| problem.code);
+        let error = answer.problem().map(|problem| problem.code);
         if let Answer::Direct(reply) = answer {
             // A key that was skipped is counted when the client asks for it again.
             for (asked, state) in request.vector.iter().zip(reply.iter().flat_map(|reply| &reply.keys)) {

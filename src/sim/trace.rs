@@ -308,9 +308,8 @@ fn show_write(write: &client::Write) -> String {
         Mutation::Delete { .. } | Mutation::DeleteIf { .. } => ("delete", String::new()),
         Mutation::Increment { by } => ("increment", format!(" {by}")),
         Mutation::Map(edit) => ("map edit", edit.name().into_iter().chain(&edit.value).map(word).collect()),
-        Mutation::Replace(replace) => {
-            (if replace.is_fetch() { "fetch" } else { "replace" }, replace.value.iter().map(word).collect())
-        }
+        Mutation::Fetch => ("fetch", String::new()),
+        Mutation::Replace(replace) => ("replace", replace.value.iter().map(word).collect()),
     };
     format!(
         "{verb} {}{arguments} {}, w={}{}{}",
@@ -371,6 +370,10 @@ pub(super) fn show_answer(answer: &Answer) -> String {
             if written.acks.len() == 1 { "" } else { "s" },
             written.problem.as_ref().map_or(String::new(), |problem| format!(", {}", problem.code.name())),
         ),
+        Answer::ConditionFailed { found, is_final } => {
+            let values = show_values(&found.values, found.deleted);
+            format!("condition failed on {values}{}", if *is_final { ", for all attempts" } else { "" })
+        }
         Answer::Inserted(inserted) => {
             let show = |outcome: &Insertion| match outcome {
                 Insertion::Committed(_) => "committed",

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use starling::client::{DeletePrefixError, PrefixDeletion, Written};
+use starling::client::{DeletePrefixError, PrefixDeletion};
 use starling::protocol::wire::client::Mutation;
 use starling::protocol::wire::insert::{Inserted, Insertion};
 
@@ -12,7 +12,7 @@ use super::*;
 /// after the listing.
 fn delete(bulk: Insertion, single: Answer) -> (Result<PrefixDeletion, DeletePrefixError>, Vec<Request>) {
     // A refusal shows what later reads return.
-    let later = if let Answer::Written(Written { found: Some(found), .. }) = &single {
+    let later = if let Answer::ConditionFailed { found, .. } = &single {
         Answer::Read(*found.clone())
     } else {
         value("v")
@@ -77,13 +77,12 @@ fn unknown_entry_is_retried_with_its_operation_id_and_context_and_not_read_again
 
 #[test]
 fn register_that_has_changed_since_the_read_is_deleted_only_if_it_has_the_same_value() {
-    let Answer::Written(refusal) = not_applied(Code::BadRequest) else { panic!() };
     for bulk in [Insertion::NotApplied, Insertion::Unknown] {
         for (now, is_lease, deleted) in [("new", false, 0), ("v", true, 0), ("v", false, 1)] {
             let Answer::Read(mut found) = value(now) else { panic!() };
             found.is_lease = is_lease;
-            let changed = Written { found: Some(Box::new(found)), ..refusal.clone() };
-            let (result, requests) = delete(bulk, Answer::Written(changed));
+            let changed = Answer::ConditionFailed { found: Box::new(found), is_final: false };
+            let (result, requests) = delete(bulk, changed);
             assert_eq!(result.unwrap().deleted, deleted);
             let without_context = requests.iter().filter_map(|request| match request {
                 Request::Key(KeyRequest::Write(write)) if write.mutation.context() != Some(&token()) => {

@@ -213,8 +213,8 @@ pub fn voted(record: &Record, number: u64, value: u64) -> Record {
         value: Some(WriteId(value).to_value()),
         expires: None,
         operation: OperationId { started: WallTime(1), nonce: value },
-        is_retry: false,
+        is_repetition: false,
         is_keyed: false,
     };
-    record.next_state(ballot(number), Some(&write), WallTime(1)).0
+    record.next_state(ballot(number), Some(&write.into()), WallTime(1)).0
 }

@@ -149,7 +149,7 @@ impl Answer {
     /// Whether the operation succeeded. A get of a missing key counts as a success.
     pub(crate) fn is_success(&self) -> bool {
         match self {
-            Answer::Written(written) => written.outcome == Outcome::Committed && written.found.is_none(),
+            Answer::Written(written) => written.outcome == Outcome::Committed,
             Answer::Updated(update) => matches!(update, Update::Number(_) | Update::Ttl(_)),
             Answer::Read(read) => read.available,
             Answer::Explained(explained) => explained.is_ok(),

@@ -25,7 +25,7 @@ use crate::lock::lock;
 use crate::retry::is_retryable;
 use crate::write::outcome::final_response;
 use crate::write::plan::Plan;
-use crate::write::send::send;
+use crate::write::send::{send, send_for};
 
 /// A batch is closed once its functions have run for this long, so that slow functions do not outlast a
 /// reservation or the deadlines of the calls before them.
@@ -176,7 +176,7 @@ impl KeyTask {
     async fn write(&mut self, size: usize, request: Replace, time: NodeTime) {
         let (sent, is_update) = (self.cluster.now(), self.calls[0].call.options.access == Access::Update);
         let is_unconfirmed = is_update && !self.calls[0].precedes_snapshot;
-        match self.send(size, request, Some(time)).await {
+        match self.send(size, request, time).await {
             Ok(Some(written)) => {
                 if is_update {
                     (self.is_busy, self.updated_at) = (true, Some(sent));
@@ -216,26 +216,37 @@ impl KeyTask {
     async fn fetch(&mut self) {
         let w = self.calls[0].call.options.w;
         let size = self.calls.iter().take_while(|queued| queued.call.options.w == w).count();
-        if let Err(error) = self.send(size, Replace::FETCH, None).await {
-            self.finish(size, &Err(WriteError::NotApplied { problem: error.problem().clone() }));
+        match send_for(&self.cluster, self.plan(size, Mutation::Fetch)).await {
+            Ok(fetched) => {
+                self.updater.on_fetched(&fetched.value);
+                self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);
+            }
+            Err(failed) => {
+                self.updater = Updater::default();
+                self.finish(size, &Err(WriteError::NotApplied { problem: failed.failure.problem }));
+            }
         }
     }
 
-    /// Sends a request on behalf of the first `size` calls, and retries for as long as any of them waits.
-    /// `time` is the estimate that their functions have used. Returns the response if the request was applied.
+    /// A request on behalf of the first `size` calls, which is retried for as long as any of them waits.
+    fn plan(&self, size: usize, mutation: Mutation) -> Plan {
+        let (now, batch) =
+            (self.cluster.now(), || self.calls.iter().take(size).map(|queued| queued.call.options));
+        let mut plan = Plan::new(&self.cluster, self.key.clone(), mutation);
+        (plan.w, plan.is_key_busy) = (self.calls[0].call.options.w, self.is_busy);
+        plan.options.deadline = batch().map(|call| call.deadline.since(now)).max().unwrap_or_default();
+        plan.options.wait_for_owners = batch().map(|call| call.wait_for_owners).max().unwrap_or_default();
+        plan
+    }
+
+    /// `time` is the estimate that the functions have used. Returns the response if the request was applied.
     async fn send(
         &mut self,
         size: usize,
         request: Replace,
-        time: Option<NodeTime>,
+        time: NodeTime,
     ) -> Result<Option<Written>, WriteError> {
-        let (now, batch) = (self.cluster.now(), &self.calls.make_contiguous()[..size]);
-        let deadline = batch.iter().map(|queued| queued.call.options.deadline.since(now)).max();
-        let wait_for_owners = batch.iter().map(|queued| queued.call.options.wait_for_owners).max();
-        let mut plan = Plan::new(&self.cluster, self.key.clone(), Mutation::Replace(request.clone()));
-        (plan.w, plan.computed_at, plan.is_key_busy) = (batch[0].call.options.w, time, self.is_busy);
-        plan.options.deadline = deadline.unwrap_or_default();
-        plan.options.wait_for_owners = wait_for_owners.unwrap_or_default();
+        let plan = Plan { computed_at: Some(time), ..self.plan(size, Mutation::Replace(request.clone())) };
         let response = final_response(send(&self.cluster, plan).await)
             .inspect_err(|_| self.updater = Updater::default())?;
         self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);

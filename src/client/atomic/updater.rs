@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Expected, Revision};
 use starling_core::time::WallTime;
-use starling_core::wire::client::{Replace, Written};
+use starling_core::wire::client::{ReadAnswer, Replace, Written};
 
 /// The reservation that a client asks for after one conflict. Each further conflict quadruples it, until it
 /// is long enough for the client's round trip.
@@ -35,6 +35,17 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns `None` if the response has no revision.
+    pub(crate) fn of(found: &ReadAnswer) -> Option<Snapshot> {
+        Some(Snapshot {
+            value: found.values.last().and_then(|newest| newest.value.clone()),
+            expires: found.expires,
+            revision: found.revision?,
+            has_siblings: found.values.len() > 1,
+            is_lease: found.is_lease,
+        })
+    }
+
     /// Whether the key has a value or a tombstone. Only then can the revision prove that nothing has changed.
     #[must_use]
     pub(crate) fn is_written(&self) -> bool {
@@ -63,18 +74,22 @@ impl Updater {
         self.snapshot.as_ref()
     }
 
-    /// The request that replaces the [snapshot](Updater::snapshot), or fetches one if there is none. The expiry
+    /// The request that replaces the [snapshot](Updater::snapshot). The expiry
     /// is an absolute time, so that a TTL does not drift when an update keeps it.
     #[must_use]
     pub(crate) fn replace(&self, value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
-        let Some(snapshot) = &self.snapshot else { return Replace::FETCH };
+        let revision = self.snapshot.as_ref().map_or(Revision::UNWRITTEN, |snapshot| snapshot.revision);
         let reserve = match self.conflicts.checked_sub(1) {
             Some(more) => {
                 RESERVATION_MIN.saturating_mul(4_u32.saturating_pow(more)).min(Replace::RESERVATION_MAX)
             }
             None => Duration::ZERO,
         };
-        Replace { expected: Expected::Revision(snapshot.revision), value, expires, reserve }
+        Replace { expected: Expected::Revision(revision), value, expires, reserve }
+    }
+
+    pub(crate) fn on_fetched(&mut self, found: &ReadAnswer) {
+        *self = Updater { snapshot: Snapshot::of(found), ..Updater::default() };
     }
 
     /// Handles the final response to `request`: a commit, or a refusal that holds for all attempts. Returns
@@ -82,19 +97,9 @@ impl Updater {
     pub(crate) fn on_response(&mut self, request: Replace, response: &Written) -> bool {
         let is_applied = response.dot.is_some();
         let was_guess = std::mem::take(&mut self.is_guess);
-        self.conflicts =
-            if is_applied || was_guess || request.is_fetch() { 0 } else { self.conflicts.saturating_add(1) };
+        self.conflicts = if is_applied || was_guess { 0 } else { self.conflicts.saturating_add(1) };
         self.snapshot = match &response.found {
-            Some(found) => {
-                let value = found.values.last().and_then(|newest| newest.value.clone());
-                found.revision.map(|revision| Snapshot {
-                    value,
-                    expires: found.expires,
-                    revision,
-                    has_siblings: found.values.len() > 1,
-                    is_lease: found.is_lease,
-                })
-            }
+            Some(found) => Snapshot::of(found),
             None => {
                 let Replace { expected, value, expires, .. } = request;
                 let is_lease = expected != Expected::Anything

@@ -78,7 +78,7 @@ impl RequestKind {
     pub(crate) fn of_write(write: &Write) -> RequestKind {
         match &write.mutation {
             mutation if mutation.value_bytes() > LARGE_BYTES => RequestKind::LargeWrite,
-            Mutation::Replace(replace) if replace.is_fetch() => RequestKind::Fetch,
+            Mutation::Fetch => RequestKind::Fetch,
             mutation if mutation.is_conditional() => RequestKind::ConditionalWrite,
             _ => RequestKind::Write(write.w),
         }

@@ -12,7 +12,7 @@ use crate::atomic::updater::Updater;
 use crate::error::WriteError;
 use crate::write::outcome::final_response;
 use crate::write::plan::Plan;
-use crate::write::send::send;
+use crate::write::send::{send, send_for};
 
 impl AtomicKey {
     /// Like [`increment`](AtomicKey::increment), but counts at most once however many clients send it with
@@ -55,8 +55,8 @@ impl AtomicKey {
     ) -> Result<Result<Option<Bytes>, E>, WriteError> {
         let cluster = &self.client.cluster;
         let until = cluster.now() + self.deadline;
-        let plan = |request| {
-            let mut plan = Plan::new(cluster, self.key.clone(), Mutation::Replace(request));
+        let plan = |mutation| {
+            let mut plan = Plan::new(cluster, self.key.clone(), mutation);
             plan.must_end_by(until, cluster);
             plan.options.wait_for_owners = self.wait_for_owners;
             plan
@@ -64,10 +64,10 @@ impl AtomicKey {
         let mut updater = Updater::default();
         loop {
             let Some(snapshot) = updater.snapshot() else {
-                let fetched = final_response(send(cluster, plan(Replace::FETCH)).await);
+                let fetched = send_for(cluster, plan(Mutation::Fetch)).await;
                 let fetched =
-                    fetched.map_err(|error| WriteError::NotApplied { problem: error.problem().clone() })?;
-                updater.on_response(Replace::FETCH, &fetched);
+                    fetched.map_err(|failed| WriteError::NotApplied { problem: failed.failure.problem })?;
+                updater.on_fetched(&fetched.value);
                 continue;
             };
             let time = cluster.time();
@@ -83,7 +83,7 @@ impl AtomicKey {
                 repeats: Some(operation),
                 is_keyed: true,
                 computed_at: Some(time),
-                ..plan(request.clone())
+                ..plan(Mutation::Replace(request.clone()))
             };
             let response = match final_response(send(cluster, repetition).await) {
                 Err(WriteError::NotApplied { .. }) if !time.agrees_with(cluster.time()) => continue,

@@ -1,6 +1,7 @@
 //! The attempts of one operation: where they go, and what their responses mean.
 
 use std::cell::Cell;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use starling_core::causality::OPERATION_LIFETIME;
@@ -10,6 +11,7 @@ use starling_core::wire::frame::LARGE_BYTES;
 
 use super::outcome::{FailedWrite, ReportedCopies, WriteResult};
 use super::plan::Plan;
+use super::response::{Response, failed_condition, has_revision};
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;
 use crate::cluster::node_time::NodeTime;
@@ -21,12 +23,12 @@ use crate::operation::{self, Effect, Interpretation, Operation, Policy, Target};
 const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// Sends `write` and its retries. `synchronised_with` is the node whose time the client has just adopted.
-pub(super) async fn run(
+pub(super) async fn run<T: Response>(
     cluster: &Arc<Cluster>,
     write: Write,
     plan: &Plan,
     synchronised_with: Option<NodeId>,
-) -> WriteResult {
+) -> WriteResult<T> {
     let (mut reported, mut found) = (ReportedCopies::default(), None);
     let attempts = Attempts {
         write: &write,
@@ -35,6 +37,7 @@ pub(super) async fn run(
         cluster,
         time: write.depends_on_time().then(|| plan.computed_at.unwrap_or_else(|| cluster.time())),
         is_synchronised: Cell::new(synchronised_with.is_some()),
+        response: PhantomData,
     };
     let policy =
         Policy { first_node: synchronised_with.or(plan.first_node), ..policy(cluster, &write, plan) };
@@ -65,7 +68,7 @@ fn policy<'a>(cluster: &'a Cluster, write: &'a Write, plan: &Plan) -> Policy<'a>
     }
 }
 
-struct Attempts<'a> {
+struct Attempts<'a, T> {
     write: &'a Write,
     reported: &'a mut ReportedCopies,
     found: &'a mut Option<Written>,
@@ -75,10 +78,11 @@ struct Attempts<'a> {
     /// Whether the next attempt goes to the node whose time the client has just adopted. Only a slow network could
     /// fail that node's check. The other nodes still check, because that node may have lost time.
     is_synchronised: Cell<bool>,
+    response: PhantomData<fn() -> T>,
 }
 
-impl Operation for Attempts<'_> {
-    type Output = Written;
+impl<T: Response> Operation for Attempts<'_, T> {
+    type Output = T;
 
     fn request(&self, attempt: u32) -> Request {
         let is_checked = !self.is_synchronised.take();
@@ -86,14 +90,18 @@ impl Operation for Attempts<'_> {
         Request::from(Write { attempt: self.write.attempt - 1 + attempt, sent, ..self.write.clone() })
     }
 
-    fn interpret(&mut self, answer: Answer) -> Interpretation<Written> {
-        let written = match answer {
-            Answer::Written(written) if is_well_formed(&written, self.write) => written,
-            Answer::Refused(problem) => return Interpretation::refused_write(problem),
-            _ => return Interpretation::wrong_kind(),
+    fn interpret(&mut self, answer: Answer) -> Interpretation<T> {
+        let written = match T::of(answer, self.write).map_err(|answer| *answer) {
+            Ok(response) => return Interpretation::Success(response),
+            Err(Answer::Written(written)) => written,
+            Err(Answer::ConditionFailed { found, .. }) if has_revision(&found, self.write) => {
+                failed_condition(found, self.write)
+            }
+            Err(Answer::Refused(problem)) => return Interpretation::refused_write(problem),
+            Err(_) => return Interpretation::wrong_kind(),
         };
         let outcome = match written.outcome {
-            Outcome::Committed => return Interpretation::Success(written),
+            Outcome::Committed => return Interpretation::wrong_kind(),
             Outcome::Unknown => AttemptOutcome::Unknown,
             Outcome::NotApplied => AttemptOutcome::NotApplied,
         };
@@ -105,15 +113,5 @@ impl Operation for Attempts<'_> {
             self.reported.add(written);
         }
         Interpretation::Failure(outcome, problem)
-    }
-}
-
-/// A decided conditional write has either its new dot or the key's state. For an atomic update, that has a revision.
-fn is_well_formed(written: &Written, write: &Write) -> bool {
-    match &written.found {
-        Some(found) => found.revision.is_some() || write.mutation.as_replace().is_none(),
-        None => {
-            written.dot.is_some() || written.outcome != Outcome::Committed || !write.mutation.is_conditional()
-        }
     }
 }

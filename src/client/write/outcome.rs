@@ -7,7 +7,7 @@ use starling_core::wire::client::{Outcome, Problem, Reason, Written};
 use crate::error::{UnknownOutcome, WriteError};
 use crate::operation::outcome::{Failure, OperationOutcome, Success};
 
-pub(crate) type WriteResult = Result<Success<Written>, Box<FailedWrite>>;
+pub(crate) type WriteResult<T = Written> = Result<Success<T>, Box<FailedWrite>>;
 
 /// A write in which no attempt succeeded.
 pub(crate) struct FailedWrite {

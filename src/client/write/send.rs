@@ -16,6 +16,7 @@ use starling_core::wire::client::{Code, Write};
 use super::attempts;
 use super::outcome::WriteResult;
 use super::plan::Plan;
+use super::response::Response;
 use crate::cluster::Cluster;
 use crate::operation::outcome::Failure;
 use crate::operation::topology_refresh::resynchronise;
@@ -26,7 +27,12 @@ const RESTART_AFTER: Duration = Duration::from_millis(50);
 /// After this many restarts, the client adopts the time of the node that keeps finding the write too old.
 const RESTARTS_MAX: u32 = 20;
 
-pub(crate) async fn send(cluster: &Arc<Cluster>, mut plan: Plan) -> WriteResult {
+pub(crate) fn send(cluster: &Arc<Cluster>, plan: Plan) -> impl Future<Output = WriteResult> {
+    send_for(cluster, plan)
+}
+
+/// Like [`send`], for a request with another kind of response.
+pub(crate) async fn send_for<T: Response>(cluster: &Arc<Cluster>, mut plan: Plan) -> WriteResult<T> {
     let until = cluster.now() + plan.options.deadline;
     // The node whose time the client has just adopted for this write.
     let mut synchronised_with = None;
@@ -70,7 +76,7 @@ pub(crate) async fn send(cluster: &Arc<Cluster>, mut plan: Plan) -> WriteResult 
 
 /// The first attempt of an operation that starts now, or of the one that the plan repeats.
 fn write_of(plan: &Plan, cluster: &Cluster) -> Write {
-    let (now, in_session) = (cluster.time().at(cluster.now()), plan.mutation.as_replace().is_some());
+    let (now, in_session) = (cluster.time().at(cluster.now()), plan.mutation.is_atomic());
     let operation = plan.repeats.unwrap_or_else(|| cluster.next_operation(in_session, now));
     Write {
         key: plan.key.clone(),

@@ -111,11 +111,11 @@ fn lease_or_data(is_lease: bool) -> Record {
         expires: Some(WallTime(61_000)),
         is_lease,
         operation: OperationId { started: WallTime(1_000), nonce: 0xabcd_0001 },
-        is_retry: false,
+        is_repetition: false,
         is_keyed: false,
     };
     let ballot = Ballot { round: dot(2, 1_100).at.0, actor: Actor(2) };
-    Record::default().next_state(ballot, Some(&write), WallTime(1_100)).0
+    Record::default().next_state(ballot, Some(&write.into()), WallTime(1_100)).0
 }
 
 fn closed_register() -> Record {

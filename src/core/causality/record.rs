@@ -24,6 +24,7 @@ mod lease;
 mod map;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod proposal;
 mod put;
 mod refusal;
 mod register;
@@ -42,6 +43,7 @@ pub use kind_check::{KindCheck, WriteKind};
 use late_increments::LateIncrements;
 pub use lease::{lease_holder, lease_value};
 pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
+pub use proposal::Proposal;
 pub use put::{Put, PutKind};
 pub use refusal::Refusal;
 use register::Register;

@@ -106,7 +106,14 @@ impl Read {
 pub enum Answer {
     /// Response to `Write`.
     Written(Written),
-    /// Response to `Read`.
+    /// Response to a `Write` whose precondition does not hold.
+    ConditionFailed {
+        /// The key's actual state.
+        found: Box<ReadAnswer>,
+        /// Whether the replicas have recorded the failure, so that no other attempt of the operation can succeed.
+        is_final: bool,
+    },
+    /// Response to `Read`, and to a [fetch](Mutation::Fetch).
     Read(ReadAnswer),
     /// Response to `Explain`.
     Explained(Explanation),
@@ -156,7 +163,9 @@ impl Answer {
     fn value_bytes_by_key(&self) -> impl Iterator<Item = usize> {
         let (one, many) = match self {
             Answer::Read(read) => (Some(&read.values), &[][..]),
-            Answer::Written(Written { found: Some(found), .. }) => (Some(&found.values), &[][..]),
+            Answer::Written(Written { found: Some(found), .. }) | Answer::ConditionFailed { found, .. } => {
+                (Some(&found.values), &[][..])
+            }
             Answer::Direct(Some(reply)) => (None, &reply.keys[..]),
             _ => (None, &[][..]),
         };
@@ -172,6 +181,7 @@ impl Answer {
                 problem.as_ref()
             }
             Answer::Refused(problem) => Some(problem),
+            Answer::ConditionFailed { .. } => None,
             Answer::Explained(_)
             | Answer::Topology(_)
             | Answer::Status(_)
@@ -189,13 +199,14 @@ impl Answer {
         }
     }
 
-    /// Whether the request failed and is certain to have had no effect.
+    /// Whether the request failed, and this attempt is certain to have had no effect.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
         match self {
             Answer::Written(written) => written.outcome == Outcome::NotApplied,
             Answer::Read(read) => !read.available,
             Answer::Refused(_) => true,
+            Answer::ConditionFailed { is_final, .. } => !is_final,
             Answer::Explained(_)
             | Answer::Topology(_)
             | Answer::Status(_)
@@ -254,9 +265,8 @@ pub struct Written {
     pub hinted: Vec<NodeId>,
     /// Why the write was not committed.
     pub problem: Option<Problem>,
-    /// The key's actual state, if the write's precondition failed. In that case an outcome of *committed*
-    /// means that the failure is final, so no attempt of the operation can succeed. *Not applied* means only
-    /// that this attempt failed.
+    /// The key's state after a [repeatable](Replace::repeatable) write. In a result of the client library, also the
+    /// state on which a precondition has failed; the outcome is then *not applied*.
     pub found: Option<Box<ReadAnswer>>,
 }
 
@@ -283,7 +293,7 @@ pub struct ReadAnswer {
     /// Whether the only value is a lease.
     #[doc(hidden)]
     pub is_lease: bool,
-    /// The key's revision. Set only in the response to a [`Replace`].
+    /// The key's revision. Set only in the responses of an atomic update.
     pub revision: Option<Revision>,
     /// Which of the values are map entries, sorted by dot.
     pub fields: Vec<FieldTag>,

@@ -106,7 +106,7 @@ fn writes() -> Vec<(&'static str, KeyRequest)> {
         ),
         ("map-remove", write(MapEdit::field("field".into(), None).with_context(context()).into())),
         ("map-load", write(MapEdit::whole(vec![item], context()).into())),
-        ("fetch-state", write(Mutation::Replace(Replace::FETCH))),
+        ("fetch-state", write(Mutation::Fetch)),
         ("probe", write(Mutation::Replace(Replace::PROBE))),
         ("overwrite", write(Mutation::Replace(overwrite.clone()))),
         (

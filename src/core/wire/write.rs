@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::client::Level;
-use crate::causality::{Condition, ContextToken, Expected, Guard, Item, MapTarget, OperationId};
+use crate::causality::{Condition, ContextToken, Expected, Item, MapTarget, OperationId};
 use crate::codec::SharedBytes;
 use crate::time::WallTime;
 
@@ -55,8 +55,10 @@ impl Write {
     /// conflict, an ordinary atomic update does not.
     #[must_use]
     pub fn needs_first_replica(&self) -> bool {
-        let is_contended = |replace: &Replace| !replace.reserve.is_zero() || self.is_keyed;
-        self.mutation.as_replace().map_or(self.mutation.is_conditional(), is_contended)
+        match &self.mutation {
+            Mutation::Replace(replace) => !replace.reserve.is_zero() || self.is_keyed,
+            mutation => matches!(mutation, Mutation::PutIf { .. } | Mutation::DeleteIf { .. }),
+        }
     }
 
     /// Describes the write if it reads a majority first, whatever its consistency level.
@@ -70,8 +72,7 @@ impl Write {
     /// value whose new expiry time seems to have passed.
     #[must_use]
     pub fn depends_on_time(&self) -> bool {
-        let deletes = |replace: &Replace| replace.value.is_none() && !replace.is_fetch();
-        self.expires().is_some() || self.mutation.as_replace().is_some_and(deletes)
+        self.expires().is_some() || self.mutation.as_replace().is_some_and(|replace| replace.value.is_none())
     }
 
     /// When the written value expires, in node time.
@@ -82,7 +83,10 @@ impl Write {
             Mutation::Put { expires, .. } | Mutation::PutIf { expires, .. } => *expires,
             Mutation::Replace(replace) => replace.expires,
             Mutation::Map(edit) => edit.expires,
-            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
+            Mutation::Delete { .. }
+            | Mutation::Increment { .. }
+            | Mutation::DeleteIf { .. }
+            | Mutation::Fetch => None,
         }
     }
 }
@@ -114,7 +118,10 @@ pub enum Mutation {
     },
     /// Compare-and-delete.
     DeleteIf { condition: Condition },
-    /// One step of an atomic update.
+    /// Fetches the key's state for an atomic update. A read would have to wait for a pause between ballots, or pre-empt
+    /// one. A fetch queues with the writes instead.
+    Fetch,
+    /// The write of an atomic update.
     Replace(Replace),
     /// Edits a map.
     Map(Box<MapEdit>),
@@ -196,12 +203,9 @@ impl Replace {
     /// A key counts as *busy* for this long after the start of a ballot.
     pub const BUSY_FOR: Duration = Duration::from_millis(250);
 
-    /// Only fetches the key's state. Unlike a read, it queues with the writes instead of competing with them.
-    pub const FETCH: Replace =
-        Replace { expected: Expected::Nothing, value: None, expires: None, reserve: Duration::ZERO };
-
     /// Only asks whether a [repeatable](Replace::repeatable) request with the same operation id was applied.
-    pub const PROBE: Replace = Replace { expected: Expected::AlreadyApplied, ..Replace::FETCH };
+    pub const PROBE: Replace =
+        Replace { expected: Expected::AlreadyApplied, value: None, expires: None, reserve: Duration::ZERO };
 
     /// Replaces the key's state unconditionally.
     #[must_use]
@@ -215,11 +219,6 @@ impl Replace {
     pub fn repeatable(self) -> Replace {
         let Expected::Revision(revision) = self.expected else { return self };
         Replace { expected: Expected::Repeatable(revision), ..self }
-    }
-
-    #[must_use]
-    pub fn is_fetch(&self) -> bool {
-        self.expected == Expected::Nothing
     }
 }
 
@@ -251,6 +250,7 @@ impl Mutation {
             Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
+            | Mutation::Fetch
             | Mutation::Replace(_) => {}
         }
         self
@@ -262,7 +262,10 @@ impl Mutation {
             Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => Some(value),
             Mutation::Replace(replace) => replace.value.as_ref(),
             Mutation::Map(edit) => edit.value.as_ref(),
-            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
+            Mutation::Delete { .. }
+            | Mutation::Increment { .. }
+            | Mutation::DeleteIf { .. }
+            | Mutation::Fetch => None,
         }
     }
 
@@ -274,6 +277,7 @@ impl Mutation {
             Mutation::Increment { .. }
             | Mutation::PutIf { .. }
             | Mutation::DeleteIf { .. }
+            | Mutation::Fetch
             | Mutation::Replace(_) => None,
         }
     }
@@ -288,6 +292,7 @@ impl Mutation {
             Mutation::Increment { .. }
             | Mutation::PutIf { .. }
             | Mutation::DeleteIf { .. }
+            | Mutation::Fetch
             | Mutation::Replace(_) => {}
         }
     }
@@ -295,7 +300,9 @@ impl Mutation {
     #[must_use]
     pub fn is_conditional(&self) -> bool {
         match self {
-            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => true,
+            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Fetch | Mutation::Replace(_) => {
+                true
+            }
             Mutation::Put { .. }
             | Mutation::Delete { .. }
             | Mutation::Increment { .. }
@@ -308,19 +315,10 @@ impl Mutation {
         matches!(self, Mutation::Increment { .. })
     }
 
-    /// The precondition of a conditional write.
+    /// Whether the request is part of an atomic update.
     #[must_use]
-    pub fn guard(&self) -> Option<Guard> {
-        match self {
-            Mutation::PutIf { condition, .. } | Mutation::DeleteIf { condition } => {
-                Some(Guard::Condition(condition.clone()))
-            }
-            Mutation::Replace(replace) => Some(Guard::Atomic(replace.expected)),
-            Mutation::Put { .. }
-            | Mutation::Delete { .. }
-            | Mutation::Increment { .. }
-            | Mutation::Map(_) => None,
-        }
+    pub fn is_atomic(&self) -> bool {
+        matches!(self, Mutation::Fetch | Mutation::Replace(_))
     }
 
     /// The request, if this is a step of an atomic update.

@@ -23,9 +23,9 @@ use super::ranges::listing::Listing;
 use super::ranges::watch::Poll;
 use super::reads::explain::Explain;
 use super::reads::local_read::LocalRead;
-use super::registers::conditional_put::ConditionalPut;
 use super::registers::get::RegisterGet;
 use super::registers::turns::Turns;
+use super::registers::write::RegisterWrite;
 use super::request::{Attempt, Query, check_key, check_level, refusal_of};
 use super::retries::receiver::IdempotentReceiver;
 use super::routing::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
@@ -68,7 +68,7 @@ impl RunningOperation {
         let successor = match self.operation.handle(event, env) {
             Progress::Replaced(Successor::Started(operation)) => Some(operation),
             Progress::Replaced(Successor::RegisterWrite(attempt)) => {
-                boxed(ConditionalPut::take_over(*attempt, env))
+                boxed(RegisterWrite::start(*attempt, true, env))
             }
             Progress::Replaced(Successor::RegisterRead(state)) => {
                 boxed(Some(RegisterGet::take_over(*state, env)))
@@ -204,16 +204,16 @@ impl Coordinator {
             }
             (Dispatch::Coordinate, KeyRequest::Write(write)) => {
                 let attempt = Attempt { request, origin, arrived, deadline, write };
-                match (&attempt.write.mutation, attempt.write.mutation.guard()) {
+                match (&attempt.write.mutation, attempt.write.mutation.is_conditional()) {
                     (&Mutation::Increment { by }, _) => boxed(Increment::start(attempt, by, env)),
                     (Mutation::Map(_), _) => boxed(MapPut::start(attempt, env)),
-                    (_, None) => boxed(Put::start(attempt, env)),
-                    (_, Some(guard)) => {
+                    (_, false) => boxed(Put::start(attempt, env)),
+                    (_, true) => {
                         let write = &attempt.write;
                         learn_from_retry(write, env);
                         let is_free = self.turns.is_free(&write.key);
                         turn = Some((write.key.clone(), write.operation));
-                        boxed(ConditionalPut::start(attempt, guard, is_free, env))
+                        boxed(RegisterWrite::start(attempt, is_free, env))
                     }
                 }
             }

@@ -61,11 +61,15 @@ impl Attempt {
         Err(Problem::new(Code::Timeout, format!("timed out {doing}")))
     }
 
-    /// Fails if this node is no longer a replica of the key.
+    /// Fails if this node is no longer a replica of the key, or the key has too few for the consistency level.
     pub(super) fn check_ring(&self, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
-        let slot = env.node.slots.of_key(&self.write.key);
-        if slot.is_replica(env.node.id) {
-            return check_level(self.write.w, &slot);
+        self.check_is_replica(env)?;
+        check_level(self.write.w, &env.node.slots.of_key(&self.write.key))
+    }
+
+    pub(super) fn check_is_replica(&self, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+        if env.node.slots.of_key(&self.write.key).is_replica(env.node.id) {
+            return Ok(());
         }
         Err(Problem::new(Code::RingChanged, "the key's replicas changed while the write was in flight"))
     }

@@ -73,7 +73,7 @@ pub(super) fn request(request: &Request, keys: &[Bytes]) -> Option<(Bytes, Descr
             }
             let label = match &write.mutation {
                 Mutation::Increment { by } => format!("increment {by}"),
-                Mutation::Replace(replace) if replace.is_fetch() => "get for update".to_owned(),
+                Mutation::Fetch => "get for update".to_owned(),
                 mutation if mutation.is_conditional() => "compare-and-set".to_owned(),
                 _ => if value.is_some() { "put" } else { "delete" }.to_owned(),
             };
@@ -103,6 +103,7 @@ pub(super) fn response(answer: &Answer, purpose: Purpose) -> Description {
             Outcome::Unknown => "unknown",
             Outcome::NotApplied => "not applied",
         }),
+        Answer::ConditionFailed { .. } => named("not applied"),
         Answer::Read(read) if !read.fields.is_empty() => named("value").with_map(&read.values),
         Answer::Read(read) if read.available => found(&read.values),
         Answer::Read(_) => named("unavailable"),

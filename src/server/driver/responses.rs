@@ -6,7 +6,7 @@ use async_std::channel::Sender;
 use starling_core::codec;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, AnswerFrame, Code, Problem, Written};
+use starling_core::wire::client::{Answer, AnswerFrame, Code, Problem};
 use starling_protocol::reply_budget::SMALL_REPLY_BYTES_MAX;
 use starling_transport::link::{CloseCode, PushError};
 
@@ -56,10 +56,8 @@ impl Driver {
             }
             return;
         };
-        let only_reads = matches!(
-            answer,
-            Answer::Read(_) | Answer::Direct(_) | Answer::Written(Written { found: Some(_), dot: None, .. })
-        );
+        let only_reads =
+            matches!(answer, Answer::Read(_) | Answer::Direct(_) | Answer::ConditionFailed { .. });
         if only_reads && (!fits || link.queued_bytes() >= UNSENT_BYTES_MAX) {
             answer = Answer::Refused(Problem::new(Code::Overloaded, OVER_BUDGET));
         }

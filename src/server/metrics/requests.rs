@@ -40,9 +40,10 @@ impl Operation {
                 Mutation::Delete { .. } => Operation::Delete,
                 Mutation::Map(_) => Operation::MapEdit,
                 Mutation::Increment { .. } => Operation::Increment,
-                Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => {
-                    Operation::Conditional
-                }
+                Mutation::PutIf { .. }
+                | Mutation::DeleteIf { .. }
+                | Mutation::Fetch
+                | Mutation::Replace(_) => Operation::Conditional,
             },
             Request::Range(RangeRequest::ListKeys(_)) => Operation::List,
             Request::Range(RangeRequest::PollChanges(_)) => Operation::Watch,

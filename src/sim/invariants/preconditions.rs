@@ -14,7 +14,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::client::{
-    Answer, KeyRequest, Level, NodeRequest, Outcome, RangeRequest, Request, Written,
+    Answer, KeyRequest, Level, NodeRequest, Outcome, RangeRequest, ReadAnswer, Request, Written,
 };
 use starling_core::wire::gc::GcMessage::{Agreed, Commit, Propose};
 use starling_core::wire::gossip::Body;
@@ -206,9 +206,12 @@ impl Preconditions {
         let (old, new) = (slot.quorum_sets().next()?, slot.quorum_sets().last()?);
         // Only an acknowledgement counts for a write, not a reply to the read before it.
         let services: &[Service] = match (ask, answer) {
-            (_, Answer::Written(Written { found: Some(_), .. }) | Answer::Read(_)) => {
-                &[Service::Read, Service::Stored, Service::StoredLater]
-            }
+            (
+                _,
+                Answer::Written(Written { found: Some(_), .. })
+                | Answer::ConditionFailed { .. }
+                | Answer::Read(_),
+            ) => &[Service::Read, Service::Stored, Service::StoredLater],
             // A coordinator that has lost time would let the value expire early.
             (Request::Key(KeyRequest::Write(write)), _)
                 if write.expires().is_some() && write.mutation.as_replace().is_none() =>
@@ -231,6 +234,11 @@ impl Preconditions {
                     served.any(|((_, digest, _), at)| *digest != slot.digest.0 && *at >= since);
                 has_both(read.r) || has_restarted && has_both(Level::Majority)
             }
+            (
+                _,
+                Answer::ConditionFailed { is_final: true, .. }
+                | Answer::Read(ReadAnswer { available: true, .. }),
+            ) => has(Level::Majority, old, 0) && has(Level::Majority, new, 0),
             // A coordinator answers the repetition of an increment from memory.
             (Request::Key(KeyRequest::Write(write)), _)
                 if write.mutation.is_increment() && write.attempt > 1 =>

@@ -182,7 +182,7 @@ impl SimClient {
     /// Runs a write at this level, and checks the quorum that its response names.
     pub(super) async fn send(&self, key: &Bytes, put: Put, w: Level, sloppy: bool) -> Written {
         let written = if sloppy { put.w(w).sloppy() } else { put.w(w) }.answer().await;
-        if written.outcome == Outcome::Committed && written.found.is_none() && !sloppy {
+        if written.outcome == Outcome::Committed && !sloppy {
             self.history().note_quorum(key, self.now(), w, written.acks.len());
         }
         written

@@ -107,8 +107,7 @@ impl Sharer {
                 let write = ttl.into_iter().fold(self.sim.write(&name, mutation), Put::ttl);
                 let is_set = matches!(action, SharedAction::Put { replaces: Replaces::ReadBy(_), .. });
                 let write = if is_set { write.replacing_current() } else { write };
-                let written = self.sim.send(&name, write, Level::Majority, false).await;
-                if written.found.is_some() { Outcome::NotApplied } else { written.outcome }
+                self.sim.send(&name, write, Level::Majority, false).await.outcome
             }
         };
         let operation = &mut self.sim.history().shared_keys[key].operations[index];

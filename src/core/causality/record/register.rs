@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expected, Expiry, Parts, Record, RetainedMarks, Sibling};
+use super::{Expected, Expiry, Parts, Proposal, Record, RetainedMarks, Sibling};
 use crate::causality::{Dot, OperationId, OperationMark, VersionVector};
 use crate::causality::{OPERATION_LIFETIME, Operations};
 use crate::consensus::Ballot;
@@ -85,8 +85,8 @@ pub struct ConditionalWrite {
     pub is_lease: bool,
     /// The operation that this attempt belongs to.
     pub operation: OperationId,
-    /// Whether there was an earlier attempt, which may still be in flight.
-    pub is_retry: bool,
+    /// Whether there may be another attempt, which may still be in flight. With an idempotency key, there always may.
+    pub is_repetition: bool,
     /// Whether `operation` comes from an idempotency key.
     pub is_keyed: bool,
 }
@@ -150,12 +150,6 @@ impl Condition {
 }
 
 impl Guard {
-    /// Whether the operation has an idempotency key; see [`Expected::Repeatable`].
-    #[must_use]
-    pub fn is_repeatable(&self) -> bool {
-        matches!(self, Guard::Atomic(Expected::Repeatable(_) | Expected::AlreadyApplied))
-    }
-
     /// Whether the precondition, or the response to it, depends on which values have expired.
     #[must_use]
     pub fn depends_on_values(&self) -> bool {
@@ -275,12 +269,12 @@ impl Record {
     }
 
     /// Computes the state to propose at `ballot`. `self` must be the result of merging the records of a
-    /// majority that has promised the ballot. If `write` is `None`, the current state is proposed again.
+    /// majority that has promised the ballot. If `proposal` is `None`, the current state is proposed again.
     #[must_use]
     pub fn next_state(
         &self,
         ballot: Ballot,
-        write: Option<&ConditionalWrite>,
+        proposal: Option<&Proposal>,
         now: WallTime,
     ) -> (Record, Option<Decision>) {
         let mut next = self.clone();
@@ -299,6 +293,10 @@ impl Record {
         }
         let shown = next.shown_at(now);
         let parts = Arc::make_mut(&mut next.parts);
+        let write = proposal.and_then(|proposal| match proposal {
+            Proposal::Write(write) => Some(write),
+            Proposal::Fetch(_) => None,
+        });
         let decision = write.map(|write| parts.decide(ballot, write, &shown, now));
         let is_done = decision == Some(Decision::Done(dot_of(ballot)));
         parts.stop_counting_if(is_done && write.is_some_and(|write| write.discards_increments(&shown)), now);
@@ -390,9 +388,6 @@ impl Parts {
         shown: &Record,
         now: WallTime,
     ) -> Decision {
-        if write.guard == Guard::Atomic(Expected::Nothing) {
-            return Decision::Refused;
-        }
         let earlier_attempt = self.operations.find(write.operation);
         planted!(ConditionalWritesRepeated => let earlier_attempt = None);
         if let Some(dot) = earlier_attempt {
@@ -407,8 +402,7 @@ impl Parts {
         if latest > Some(write.operation) || self.operations.may_have_forgotten(write.operation) {
             return Decision::Forgotten;
         }
-        // Every attempt with an idempotency key counts as a retry.
-        if write.is_retry && latest.is_none() && self.operations.is_too_early(write.operation, now) {
+        if write.is_repetition && latest.is_none() && self.operations.is_too_early(write.operation, now) {
             return Decision::TooEarly;
         }
         let dot = dot_of(ballot);
@@ -423,7 +417,8 @@ impl Parts {
         }
         // A refused update with an idempotency key leaves no mark, because it runs again under the same id.
         // Whichever attempt is applied first leaves the mark that stops all the others.
-        if is_done || (write.is_retry && !write.guard.is_repeatable()) {
+        let runs_again = matches!(write.guard, Guard::Atomic(expected) if expected.is_repeatable());
+        if is_done || (write.is_repetition && !runs_again) {
             let at = if is_done { dot.at } else { Timestamp::default() };
             let mark = OperationMark { operation: write.operation, dot: Dot { at, ..dot } };
             if let Some(latest) = latest {

@@ -31,7 +31,7 @@ impl Revision {
     }
 }
 
-/// The precondition of one step of an atomic update. The last two variants only read.
+/// The precondition of one step of an atomic update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expected {
     /// The key still has this revision.
@@ -41,8 +41,6 @@ pub enum Expected {
     Repeatable(Revision),
     /// No precondition: the new state does not depend on the old one.
     Anything,
-    /// Only fetches the current state. Nothing is written, so the state is returned in a refusal.
-    Nothing,
     /// Only asks whether a `Repeatable` request with this operation id was applied, and is committed if so.
     AlreadyApplied,
 }
@@ -66,6 +64,12 @@ impl Record {
 }
 
 impl Expected {
+    /// Whether the operation has an idempotency key.
+    #[must_use]
+    pub fn is_repeatable(self) -> bool {
+        matches!(self, Expected::Repeatable(_) | Expected::AlreadyApplied)
+    }
+
     /// Evaluates the precondition against the client's view of a register.
     pub(super) fn holds(self, shown: &Record) -> bool {
         match self {
@@ -73,7 +77,7 @@ impl Expected {
                 revision == Revision::of_writes(&shown.shown_writes())
             }
             Expected::Anything => true,
-            Expected::Nothing | Expected::AlreadyApplied => false,
+            Expected::AlreadyApplied => false,
         }
     }
 }

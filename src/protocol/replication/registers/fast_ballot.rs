@@ -21,7 +21,7 @@
 //! 5. B refuses under another slot digest, and while it rebuilds the slot.
 //! 6. B shows the state to nobody until it is durable, not even in repair.
 
-use starling_core::causality::{ConditionalWrite, Record};
+use starling_core::causality::{Proposal, Record};
 use starling_core::consensus::Ballot;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::client::Level;
@@ -31,7 +31,7 @@ use crate::replication::quorum::Quorum;
 
 /// Whether the write should start with a fast ballot. A failed one leaves the outcome unknown, so it needs a reachable
 /// majority. A TTL needs a second replica's time before the state is computed.
-pub(super) fn suits(key: &[u8], write: &ConditionalWrite, env: &ReplicationEnv<'_>) -> bool {
+pub(super) fn suits(key: &[u8], write: &Proposal, env: &ReplicationEnv<'_>) -> bool {
     let slot = env.node.slots.view.slot(Slot::of_key(key));
     let is_any_pair_a_majority =
         slot.quorum_sets().count() == 1 && slot.quorum_sets().all(|set| matches!(set.len(), 2 | 3));
@@ -40,20 +40,15 @@ pub(super) fn suits(key: &[u8], write: &ConditionalWrite, env: &ReplicationEnv<'
         && env.node.slots.is_readable(key)
         && Quorum::of_writes(&slot, Level::Majority).is_possible(|replica| env.node.can_reach(replica))
         && !env.writes.is_promise_slow
-        && !write.is_retry
-        && write.expires.is_none()
+        && !write.is_repetition()
+        && !write.has_ttl()
 }
 
 /// Whether the ballot can stay fast, now that the local replica has merged its promise into `own`.
-pub(super) fn goes_on(
-    own: &Record,
-    ballot: Ballot,
-    write: &ConditionalWrite,
-    env: &ReplicationEnv<'_>,
-) -> bool {
+pub(super) fn goes_on(own: &Record, ballot: Ballot, write: &Proposal, env: &ReplicationEnv<'_>) -> bool {
     own.promised() == Some(ballot)
         // Otherwise even a replica with the same record would refuse.
         && own.adds_nothing_to(own.accepted(), own)
-        && !(write.guard.depends_on_values() && own.has_expiry())
-        && write.guard.holds(&own.shown_at(env.node.node_time()))
+        && !(write.depends_on_values() && own.has_expiry())
+        && write.applies_to(own, env.node.node_time())
 }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, ConditionalWrite, Decision, Record, RecordHash, Refusal};
+use starling_core::causality::{Applied, Decision, Proposal, Record, RecordHash, Refusal};
 use starling_core::consensus::Ballot;
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
@@ -60,7 +60,7 @@ pub(crate) struct RegisterProposer {
     request: RequestId,
     key: Bytes,
     /// The write to apply, or `None` for a read.
-    write: Option<ConditionalWrite>,
+    write: Option<Proposal>,
     /// The merged replies of the read that this proposer completes. They may come from more replicas than a ballot
     /// hears from, and so have increments that it would miss.
     found: Option<RecordAtEpoch>,
@@ -118,7 +118,7 @@ impl RegisterProposer {
     pub(crate) fn start(
         request: RequestId,
         key: &Bytes,
-        write: ConditionalWrite,
+        write: Proposal,
         seen: Option<Ballot>,
         env: &mut ReplicationEnv<'_>,
     ) -> RegisterProposer {
@@ -153,7 +153,7 @@ impl RegisterProposer {
     fn new(
         request: RequestId,
         key: &Bytes,
-        write: Option<ConditionalWrite>,
+        write: Option<Proposal>,
         seen: Option<Ballot>,
         env: &mut ReplicationEnv<'_>,
     ) -> RegisterProposer {
@@ -218,7 +218,7 @@ impl RegisterProposer {
         // increasing.
         let collected = env.node.slots.gc_epochs.newest(Slot::of_key(&self.key)).forgotten;
         // Ballots never fall, so one from a clock that is ahead would delay the register's GC for that long.
-        let client_time = self.write.as_ref().map(|write| write.operation.started).unwrap_or_default();
+        let client_time = self.write.as_ref().map(|write| write.operation().started).unwrap_or_default();
         let time = if env.node.time().is_known() { env.node.node_time() } else { client_time };
         let round = Timestamp::at(time.max(collected)).0;
         planted!(BallotsBeginAnew => let round = 0);
@@ -253,11 +253,7 @@ impl RegisterProposer {
     }
 
     fn purpose(&self) -> Purpose {
-        if self.write.as_ref().is_some_and(|write| write.value.is_some()) {
-            Purpose::Write
-        } else {
-            Purpose::WriteBack
-        }
+        if self.write.as_ref().is_some_and(Proposal::has_value) { Purpose::Write } else { Purpose::WriteBack }
     }
 
     /// The record for the replicas to merge in this phase, and the GC epoch at which it was read.
@@ -358,8 +354,8 @@ impl RegisterProposer {
     /// error if too few replicas are left.
     fn withdraw_disputed_replies(&mut self, env: &ReplicationEnv<'_>) -> Option<Problem> {
         let Phase::Preparing { replies } = &mut self.phase else { return None };
-        let writes_ttl = self.write.as_ref().is_some_and(|write| write.expires.is_some());
-        if !writes_ttl && self.write.as_ref().is_some_and(|write| !write.guard.depends_on_values()) {
+        let writes_ttl = self.write.as_ref().is_some_and(Proposal::has_ttl);
+        if !writes_ttl && self.write.as_ref().is_some_and(|write| !write.depends_on_values()) {
             return None;
         }
         while let Some(dispute) =
@@ -401,8 +397,7 @@ impl RegisterProposer {
                     self.begin_ballot(env);
                     return Step::Pending;
                 }
-                let judges = |write: &ConditionalWrite| write.guard.depends_on_values();
-                if self.write.as_ref().is_some_and(judges)
+                if self.write.as_ref().is_some_and(Proposal::depends_on_values)
                     && let Err(problem) = time::check_expiry(&merged, &env.node)
                 {
                     return Step::Failed(problem);

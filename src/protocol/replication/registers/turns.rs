@@ -3,7 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use starling_core::causality::Record;
 use starling_core::id::RequestId;
+use starling_core::time::Timestamp;
+use starling_core::wire::client::Replace;
+
+use super::stage::{Job, Next, StageResult};
+use crate::replication::env::{Origin, ReplicationEnv};
+use crate::replication::operation::ChosenState;
+use crate::replication::routing::forward::has_queue_elsewhere;
 
 /// Runs the conditional writes to each key one at a time, in arrival order. If they ran concurrently, their
 /// ballots would pre-empt each other.
@@ -58,4 +66,35 @@ impl Turns {
         let writes = self.by_key.get_mut(key).into_iter().flatten();
         writes.filter(|request| **request == from).for_each(|request| *request = to);
     }
+}
+
+/// Starts a write whose turn has come. `state` is the one that the previous write has left.
+pub(super) fn on_turn(state: Option<ChosenState>, job: &Job, env: &ReplicationEnv<'_>) -> StageResult {
+    let Some(state) = state else { return Ok(Next::Check) };
+    let record = &state.record;
+    if is_busy_elsewhere(record, job, env) {
+        return Ok(Next::Forward);
+    }
+    let is_known = record.operations().find(job.attempt.write.operation).is_some();
+    if is_known || job.proposal.applies_to(record, env.node.node_time()) {
+        return Ok(Next::Propose(record.promised()));
+    }
+    // The condition fails on that state. This justifies a refusal only if the write was already queued when the
+    // replicas voted on the state. If it arrived later, another node may have changed the register in between. A
+    // repetition always needs a ballot, because the replicas must record its refusal.
+    let is_decided = job.attempt.arrived < state.after && !job.proposal.is_repetition();
+    planted!(RefusedByOlderStates => let is_decided = true);
+    if is_decided { job.unchanged(state, false, env) } else { Ok(Next::Check) }
+}
+
+/// Whether this is a client's atomic update, which has not been forwarded to the key's queue.
+pub(super) fn bypasses_queue(job: &Job, env: &ReplicationEnv<'_>) -> bool {
+    matches!(job.attempt.origin, Origin::Client { .. }) && has_queue_elsewhere(&job.attempt.write, env)
+}
+
+/// Any replica may update an idle key, so that a client's writes share one coordinator and its syncs. On a busy key, the
+/// ballot would pre-empt the writes in the first replica's queue.
+pub(super) fn is_busy_elsewhere(record: &Record, job: &Job, env: &ReplicationEnv<'_>) -> bool {
+    let busy_until = record.promised().map(|ballot| Timestamp(ballot.round).millis().plus(Replace::BUSY_FOR));
+    busy_until >= Some(env.node.node_time()) && bypasses_queue(job, env)
 }

@@ -202,7 +202,7 @@ impl Forward {
         if self.expired.is_some() {
             return self.on_expired(env);
         }
-        if answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
+        if answer.problem().is_some_and(|problem| may_succeed_elsewhere(problem.code))
             && let Some(next) = self.next_unasked(env)
         {
             self.send(next, env);
@@ -298,14 +298,14 @@ pub(crate) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
         return replicas
             .any(|node| *node != env.node.id && env.node.can_reach(*node) && !is_stalled(*node, env));
     }
-    // `ConditionalPut` forwards other atomic updates later, and only if the key turns out to be busy.
+    // `RegisterWrite` forwards other atomic updates later, and only if the key turns out to be busy.
     write.needs_first_replica() && has_queue_elsewhere(write, env)
 }
 
 /// Whether the write belongs in another replica's queue. Atomic updates take turns fairly only if they all
 /// meet on the first replica that is reachable and not slow. A retry is exempt, because that replica may be the reason for it.
 pub(crate) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bool {
-    write.mutation.as_replace().is_some()
+    write.mutation.is_atomic()
         && !write.is_retry()
         && earlier_replicas(write, env)
             .any(|node| env.node.can_reach(node) && !is_stalled(node, env) && !is_bypassed(node, env))
@@ -315,7 +315,7 @@ pub(crate) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bo
 /// probably given up on the earlier replicas. This node then bypasses them until they reply to a ballot or a
 /// read, so that the next update does not wait to discover the same stall.
 pub(crate) fn learn_from_retry(write: &Write, env: &mut ReplicationEnv<'_>) {
-    if write.mutation.as_replace().is_some() && write.is_retry() {
+    if write.mutation.is_atomic() && write.is_retry() {
         for replica in earlier_replicas(write, env) {
             env.reads.latencies.on_bypass(replica, env.node.now.monotonic);
         }

@@ -20,7 +20,11 @@ pub(crate) fn check_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<KindCh
         Mutation::Delete { .. } => WriteKind::Delete,
         Mutation::Increment { .. } => WriteKind::Increment,
         Mutation::Map(edit) if edit.name().is_some() => WriteKind::MapEdit,
-        Mutation::Map(_) | Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => {
+        Mutation::Map(_)
+        | Mutation::PutIf { .. }
+        | Mutation::DeleteIf { .. }
+        | Mutation::Fetch
+        | Mutation::Replace(_) => {
             return None;
         }
     };

@@ -203,9 +203,9 @@ fn a_map_that_became_a_register_can_be_deleted_but_not_flattened() {
             value,
             expires: None,
             operation: operation(9),
-            is_retry: false,
+            is_repetition: false,
         };
-        map.next_state(Ballot { round: 9, actor: Actor(3) }, Some(&write), WallTime(9)).0.is_map()
+        map.next_state(Ballot { round: 9, actor: Actor(3) }, Some(&write.into()), WallTime(9)).0.is_map()
     };
     assert!(is_map_after(Some("flat".into())) && !is_map_after(None));
 }

@@ -23,14 +23,14 @@ pub(super) fn write(condition: Condition, value: &str, number: u64) -> Condition
         value,
         expires: None,
         operation,
-        is_retry: false,
+        is_repetition: false,
     }
 }
 
 /// Runs one ballot against a majority that holds `record`.
 pub(super) fn decide(record: &Record, round: u64, write: &ConditionalWrite) -> (Record, Decision) {
     let promised = record.merged(&Record::promise(ballot(round), GcEpoch::default()));
-    let (state, decision) = promised.next_state(ballot(round), Some(write), NOW);
+    let (state, decision) = promised.next_state(ballot(round), Some(&write.clone().into()), NOW);
     (promised.merged(&state), decision.unwrap())
 }
 
@@ -150,16 +150,16 @@ fn increments_outlive_an_expiring_number_in_a_register() {
 #[test]
 fn retries_get_the_first_decision() {
     let first = write(Condition::Absent, "a", 1);
-    let retry = ConditionalWrite { is_retry: true, ..first.clone() };
+    let retry = ConditionalWrite { is_repetition: true, ..first.clone() };
     let (register, done) = decide(&absent(), 7, &first);
     assert_eq!(decide(&register, 8, &retry).1, done);
-    let refused = ConditionalWrite { is_retry: true, ..write(Condition::Absent, "b", 2) };
+    let refused = ConditionalWrite { is_repetition: true, ..write(Condition::Absent, "b", 2) };
     let (register, decision) = decide(&register, 9, &refused);
     assert_eq!(decision, Decision::Refused);
     let delete = ConditionalWrite { value: None, ..write(Condition::Version(7), "", 3) };
     let (register, decision) = decide(&register, 10, &delete);
     assert!(is_done(decision) && register.is_tombstone());
-    let earlier_attempt = ConditionalWrite { is_retry: false, ..refused };
+    let earlier_attempt = ConditionalWrite { is_repetition: false, ..refused };
     assert_eq!(
         decide(&register, 11, &earlier_attempt).1,
         Decision::Refused,

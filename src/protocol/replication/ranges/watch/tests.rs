@@ -55,9 +55,9 @@ fn swap(old: &Record, round: u64) -> Record {
         value,
         expires: None,
         operation,
-        is_retry: false,
+        is_repetition: false,
     };
-    old.next_state(ballot(round), Some(&write), WallTime(0)).0
+    old.next_state(ballot(round), Some(&write.into()), WallTime(0)).0
 }
 
 /// Renders the reported states, with `...` before one that is marked, and then `?` if the key is undecided. `before`
@@ -354,9 +354,9 @@ fn every_atomic_update_of_a_session_is_reported() {
             value,
             expires: None,
             operation,
-            is_retry: false,
+            is_repetition: false,
         };
-        old.next_state(ballot(round), Some(&write), WallTime(0)).0
+        old.next_state(ballot(round), Some(&write.into()), WallTime(0)).0
     };
     let first = &update(&Record::default(), 1);
     let second = &update(first, 2);

@@ -262,7 +262,7 @@ fn retried_update_bypasses_the_earlier_replicas_until_they_reply() {
         (0..).map(|number| Bytes::from(format!("{number}"))).find(|key| replicas_of(key)[2] == OWN).unwrap();
     let replicas = replicas_of(&key);
     let is_forwarded_to = |harness: &mut Harness, attempt, replica| {
-        let mutation = Mutation::Replace(Replace { reserve: Replace::RESERVATION_MAX, ..Replace::FETCH });
+        let mutation = Mutation::Replace(Replace { reserve: Replace::RESERVATION_MAX, ..Replace::PROBE });
         let update = KeyRequest::Write(Write { key: key.clone(), attempt, mutation, ..put("") });
         harness.send_request(update.clone()) == [harness.forward(replica, TIMEOUT * 7 / 8, update)]
     };

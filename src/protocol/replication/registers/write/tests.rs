@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_core::causality::{Condition, Record};
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, GcEpoch, NodeId};
@@ -35,6 +36,14 @@ fn sent_to(node: NodeId, out: &[Output]) -> Vec<Record> {
         _ => None,
     };
     out.iter().filter_map(record).collect()
+}
+
+/// The value on which a write's condition has failed.
+fn refused_on(out: &[Output]) -> Bytes {
+    let [Output::Respond { answer: Answer::ConditionFailed { found, is_final: false }, .. }] = out else {
+        panic!("{out:?}")
+    };
+    found.values[0].value.clone().unwrap()
 }
 
 /// Runs and syncs the local disk, and returns the node's outputs.
@@ -190,8 +199,7 @@ fn writes_to_one_key_are_serialised_and_pass_their_result_to_the_next() {
         panic!("{out:?}")
     };
     assert_eq!(done.outcome, Outcome::Committed);
-    let refused = written_answer(second);
-    assert_eq!(refused.found.unwrap().values[0].value, Some("new".into()), "the second write sees the first");
+    assert_eq!(refused_on(second), "new", "the second write sees the first");
     assert_eq!(
         harness.coordinator.len(),
         1,
@@ -199,7 +207,7 @@ fn writes_to_one_key_are_serialised_and_pass_their_result_to_the_next() {
     );
     run_disk(&mut harness);
     run_disk(&mut harness);
-    assert_eq!(written_answer(&harness.fetched_from(B, Some(&state))).outcome, Outcome::NotApplied);
+    assert_eq!(refused_on(&harness.fetched_from(B, Some(&state))), "new");
 }
 
 #[test]
@@ -235,9 +243,7 @@ fn put_with_a_context_replaces_a_register_unless_that_has_changed() {
     for _ in 0..3 {
         run_disk(&mut harness);
     }
-    let refused = written_answer(&harness.fetched_from(B, Some(&second)));
-    assert_eq!(refused.outcome, Outcome::NotApplied);
-    assert_eq!(refused.found.unwrap().values[0].value, Some("newer".into()));
+    assert_eq!(refused_on(&harness.fetched_from(B, Some(&second))), "newer");
 }
 
 #[test]
@@ -247,9 +253,7 @@ fn failed_condition_does_not_turn_a_plain_key_into_a_register() {
     harness.records.insert(key(), plain.clone());
     harness.send_request(put_if(Condition::Absent, 1));
     run_disk(&mut harness);
-    let written = written_answer(&harness.fetched_from(B, Some(&plain)));
-    assert_eq!(written.outcome, Outcome::NotApplied);
-    assert_eq!(written.found.unwrap().values[0].value, Some("old".into()));
+    assert_eq!(refused_on(&harness.fetched_from(B, Some(&plain))), "old");
     assert_eq!(harness.stored(), plain);
 }
 
