@@ -17,6 +17,7 @@ use crate::error::ConnectError;
 use crate::operation::topology_refresh;
 use crate::options::Settings;
 use crate::platform::Platform;
+use crate::transaction::queue::TransactionQueue;
 use crate::watch_group::Groups;
 
 /// A client for one cluster. Once it has connected, it refuses the nodes of any other, also at the same addresses.
@@ -58,6 +59,7 @@ use crate::watch_group::Groups;
 pub struct Client {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) atomic_queues: Arc<Queues>,
+    pub(crate) transactions: Arc<TransactionQueue>,
     pub(crate) watches: Arc<Groups>,
 }
 
@@ -92,7 +94,12 @@ impl Client {
         cluster.add_link(node, found.link, 0);
         let refresh = topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
         cluster.platform.spawn(Box::pin(refresh));
-        Ok(Client { cluster, atomic_queues: Arc::default(), watches: Arc::default() })
+        Ok(Client {
+            cluster,
+            atomic_queues: Arc::default(),
+            transactions: Arc::default(),
+            watches: Arc::default(),
+        })
     }
 
     /// Sets the nodes' host names, each as `HOST:PORT`, replacing any set earlier. The client resolves them

@@ -78,6 +78,8 @@ pub(super) struct Cluster {
     pub(super) time: Mutex<Estimator>,
     /// Issues the operation ids of atomic updates.
     session: Mutex<Session>,
+    /// Separate, because a transaction's mark would fence off an atomic update that waits for its lock.
+    transaction_session: Mutex<Session>,
     /// `HOST:PORT` names to resolve when no known node responds.
     host_names: Mutex<Vec<String>>,
     state: Mutex<State>,
@@ -157,6 +159,7 @@ impl Cluster {
             response_sizes: Arc::default(),
             time: Mutex::new(time),
             session: Mutex::default(),
+            transaction_session: Mutex::default(),
             platform,
             host_names: Mutex::default(),
             state: Mutex::new(State {
@@ -216,6 +219,10 @@ impl Cluster {
             true => self.session.lock().unwrap_or_else(PoisonError::into_inner).next_operation(started, rng),
             false => OperationId { started, nonce: rng.bits() },
         })
+    }
+
+    pub(super) fn next_transaction_operation(&self, started: WallTime) -> OperationId {
+        self.with_rng(|rng| crate::lock::lock(&self.transaction_session).next_operation(started, rng))
     }
 
     /// Asks the refresh task to refresh the topology soon.

@@ -194,6 +194,11 @@ impl ReadError {
 }
 
 impl WriteError {
+    /// An unknown outcome, of which no node has reported any details.
+    pub(crate) fn unknown(problem: Problem) -> WriteError {
+        WriteError::Unknown(Box::new(UnknownOutcome { problem, dot: None, acks: Vec::new(), attempts: 1 }))
+    }
+
     /// The refusal of an atomic update that would drop concurrent values.
     #[doc(hidden)]
     #[must_use]

@@ -21,20 +21,22 @@
 //! | deleting a prefix | [`DeletePrefix`], [`PrefixDeletion`], [`DeletePrefixError`] |
 //! | conditional writes (CAS) | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
 //! | atomic read-modify-write | [`AtomicKey`], [`AtomicEntry`], [`Revision`] |
+//! | transactions across keys | [`Transaction`], [`Entries`], [`When`], [`Transacted`] |
 //! | leases | [`Acquired`], [`Lease`] |
 //! | errors | [`ConnectError`], [`ReadError`], [`WriteError`], [`UpdateError`], [`Problem`] |
 //! | inspecting the cluster | [`Topology`], [`MemberView`], [`Status`], [`Explanation`], [`AdminRequest`] |
 //!
 //! ```text
-//! requests ─▶ atomic ─▶ write ─▶ read ─▶ operation: attempts, retries, hedging, the overall outcome
-//!                                           │
-//!                                           ▼
-//!                                        cluster ─▶ Connection ─▶ platform ═══ QUIC ═══ node
+//! requests ─▶ transaction ─▶ atomic ─▶ write ─▶ read ─▶ operation: attempts, retries, hedging, the overall outcome
+//!                                                          │
+//!                                                          ▼
+//!                                                       cluster ─▶ Connection ─▶ platform ═══ QUIC ═══ node
 //! ```
 
 #![warn(missing_docs)]
 
 mod atomic;
+mod batch;
 mod client;
 mod cluster;
 mod error;
@@ -50,6 +52,7 @@ mod retry;
 #[cfg(feature = "system")]
 #[doc(hidden)]
 pub mod system;
+mod transaction;
 mod watch;
 mod watch_group;
 mod write;
@@ -75,7 +78,9 @@ pub use requests::list::{KeyPage, List};
 pub use requests::map::{FieldValue, Map};
 pub use requests::put::Put;
 pub use requests::set::Set;
+pub use requests::transaction::Transaction;
 pub use requests::update::{Edit, Updated};
+pub use requests::when::{Transacted, When};
 pub use results::context::{BadContext, Context};
 pub use results::decided::{Decided, Found};
 pub use results::reading::{Conflict, Reading};
@@ -83,6 +88,7 @@ pub use results::receipt::Receipt;
 #[cfg(feature = "system")]
 #[doc(inline)]
 pub use system::{by_name::OptionsError, connect::ConnectOptions};
+pub use transaction::entries::Entries;
 pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 
 // Keys, values and versions.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::Level;
+use starling_core::wire::client::{Level, ReadMode};
 
 /// The options of `ConnectOptions` that apply on every platform.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ pub(super) struct ReadOptions {
     pub(super) atomic: Option<bool>,
     /// Whether direct reads are disabled.
     pub(super) coordinated: bool,
-    pub(super) context_only: bool,
+    pub(super) mode: ReadMode,
     pub(super) common: CommonOptions,
 }
 
@@ -81,7 +81,7 @@ impl ReadOptions {
             r: Level::default(),
             atomic: None,
             coordinated: false,
-            context_only: false,
+            mode: ReadMode::Values,
             common: CommonOptions::new(deadlines),
         }
     }

@@ -1,6 +1,9 @@
 //! Reads a key, either [directly](direct) from the replicas or through a coordinator. Slow reads are hedged.
 
+pub(crate) mod consistent;
 pub(crate) mod direct;
+pub(crate) mod hold;
+pub(crate) mod many;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +12,9 @@ use bytes::Bytes;
 use futures_lite::future;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Problem, Read, ReadAnswer, Request};
+use starling_core::wire::client::{
+    Answer, Code, ListKeys, ListedKeys, Problem, Read, ReadAnswer, ReadMode, Request,
+};
 use starling_core::wire::direct_read::Skipped;
 
 use self::direct::DirectGet;
@@ -19,6 +24,7 @@ use crate::cluster::routing::Preference;
 use crate::cluster::vectors::Verdict;
 use crate::error::ReadError;
 use crate::operation::outcome::AttemptOutcome;
+use crate::operation::query::Query;
 use crate::operation::{self, Interpretation, Operation, Policy, Target};
 use crate::options::{CommonOptions, ReadOptions};
 use crate::results::reading::Reading;
@@ -32,6 +38,19 @@ pub(crate) fn read(
     options: ReadOptions,
 ) -> impl Future<Output = Result<Reading, ReadError>> {
     Reader { cluster, key, options }.run()
+}
+
+/// Sends one request of a listing.
+pub(crate) async fn list_keys(
+    cluster: &Arc<Cluster>,
+    ask: ListKeys,
+    options: CommonOptions,
+) -> Result<ListedKeys, ReadError> {
+    let target = cluster.via().map_or(Target::Any, Target::Node);
+    let extract = |answer| if let Answer::Keys(listed) = answer { Some(listed) } else { None };
+    let query = Query { request: ask.into(), extract };
+    let policy = Policy { kind: RequestKind::of(&query.request), ..cluster.policy(target, options) };
+    Ok(operation::run(cluster, policy, query).await.map_err(ReadError::from)?.value)
 }
 
 /// The read of one key.
@@ -66,7 +85,7 @@ impl Reader<'_> {
             return None;
         }
         let (atomic, deadline) = (options.atomic != Some(false), started + options.common.deadline);
-        DirectGet::join(cluster, key, options.r, atomic, deadline)
+        DirectGet::join(cluster, key, options.r, (atomic, options.mode == ReadMode::Peek), deadline)
     }
 
     /// Completes the read. `direct` is its direct read, which must have been sent.
@@ -132,12 +151,7 @@ impl Reader<'_> {
         slow_nodes: &[NodeId],
     ) -> ReadResult {
         let Reader { cluster, key, options } = self;
-        let read = Read {
-            key: key.clone(),
-            r: options.r,
-            atomic: options.atomic,
-            context_only: options.context_only,
-        };
+        let read = Read { key: key.clone(), r: options.r, atomic: options.atomic, mode: options.mode };
         let policy = Policy {
             kind: RequestKind::Read(options.r),
             hedge_min: may_hedge(cluster).then_some(cluster.options.deadlines.hedge_min),
@@ -177,6 +191,8 @@ impl Operation for Read {
     fn interpret(&mut self, answer: Answer) -> Interpretation<ReadAnswer> {
         match answer {
             Answer::Read(answer) if answer.available => Interpretation::Success(answer),
+            // Such a reading has no revision, and never reaches the application.
+            Answer::Busy if self.mode == ReadMode::Peek => Interpretation::Success(ReadAnswer::default()),
             Answer::Read(answer) => {
                 let no_reason = || Problem::new(Code::Unavailable, "too few of the key's replicas replied");
                 let problem = answer.problem.unwrap_or_else(no_reason);

@@ -2,7 +2,7 @@
 //! [operations](crate::operation).
 
 pub(crate) mod atomic_key;
-pub(crate) mod batch;
+mod batch;
 pub(crate) mod conditional_put;
 pub(crate) mod delete_prefix;
 pub(crate) mod get;
@@ -15,4 +15,6 @@ pub(crate) mod list;
 pub(crate) mod map;
 pub(crate) mod put;
 pub(crate) mod set;
+pub(crate) mod transaction;
 pub(crate) mod update;
+pub(crate) mod when;

@@ -23,6 +23,7 @@ mod laws;
 mod operation;
 mod record;
 mod session;
+mod settlement;
 mod short_list;
 mod siblings;
 mod version_vector;
@@ -40,6 +41,10 @@ pub use record::{
     PINS_MAX, Proposal, Put, PutKind, Record, RecordHash, RecordSummary, Refusal, Revision, WriteKind,
     lease_holder, lease_value, number_in,
 };
+pub use record::{
+    Basis, Lock, LockId, LockRole, ProposedStep, Staged, Step, TRANSACTION_KEYS_MAX, patience_max,
+};
 pub use session::{Session, is_same_session};
+pub use settlement::Settlement;
 pub use siblings::Sibling;
 pub use version_vector::VersionVector;

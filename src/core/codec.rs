@@ -91,6 +91,13 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     out
 }
 
+/// The length of a value's encoding.
+pub fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
+    #[expect(clippy::expect_used, reason = "counting bytes without a limit cannot fail")]
+    let length = options().serialized_size(value).expect("counting bytes cannot fail");
+    length as usize
+}
+
 /// Decodes a value that takes up all of `bytes`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     options().with_limit(DECODED_BYTES_MAX).deserialize(bytes).map_err(|error| DecodeError(error.to_string()))

@@ -36,4 +36,5 @@ pub mod settings;
 pub mod tap;
 #[cfg(test)]
 mod tests;
+pub mod transaction;
 mod write;

@@ -27,6 +27,7 @@
 //! | `round`, `replies` | sends, resends and gives up; collects replies |
 //! | `operation`, `request`, `answer` | the events, requests and responses of all operations |
 //! | `env`, `state`, `time`, `quorum` | the state that operations borrow, clock checks, and counting replies |
+//! | `transactions` | ends the transactions of clients that have died, and delays writes for consistent reads |
 
 mod answer;
 pub mod coordinator;
@@ -56,5 +57,6 @@ pub mod state;
 #[cfg(test)]
 mod tests;
 mod time;
+pub mod transactions;
 pub mod wait;
 mod writes;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{DirectRead, KeyRequest, Mutation, NodeRequest, Request};
+use starling_core::wire::client::{DirectRead, KeyRequest, NodeRequest, ReadMode, Request};
 use starling_core::wire::direct_read::Skipped;
 use starling_core::wire::frame::LARGE_BYTES;
 
@@ -108,7 +108,9 @@ impl ReplyBudget {
         let Input::Client { session, id, deadline_ms, ref mut request } = input else { return Some(input) };
         let timeout = Duration::from_millis(deadline_ms.into());
         let (bytes, timeout) = match request {
-            Request::Key(KeyRequest::Read(read)) if !read.context_only => (record_bytes(&read.key), timeout),
+            Request::Key(KeyRequest::Read(read)) if read.mode != ReadMode::Context => {
+                (record_bytes(&read.key), timeout)
+            }
             Request::Node(NodeRequest::DirectRead(read)) if read.wants_values => match read.lone_key() {
                 Some(key) => (record_bytes(key), DIRECT_WAIT_MAX),
                 None => {
@@ -116,7 +118,7 @@ impl ReplyBudget {
                     return Some(input);
                 }
             },
-            Request::Key(KeyRequest::Write(write)) if write.mutation == Mutation::Fetch => {
+            Request::Key(KeyRequest::Write(write)) if write.mutation.returns_values() => {
                 (record_bytes(&write.key), timeout)
             }
             _ => return Some(input),

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use async_std::channel::Sender;
+use starling_core::causality::Step;
 use starling_core::codec;
 use starling_core::wire::access::AccessRequest;
 use starling_core::wire::client::{
@@ -11,6 +12,7 @@ use starling_core::wire::client::{
     Direction, KeyRequest, NodeRequest, Problem, RangeRequest, Request, ServerRequest,
 };
 use starling_core::wire::direct_read::Skipped;
+use starling_core::wire::transaction::HeldKeys;
 use starling_protocol::input::Input;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::faults::Faults;
@@ -171,6 +173,7 @@ fn required_role(request: &Request) -> Role {
             NodeRequest::Topology
             | NodeRequest::Status
             | NodeRequest::ReadLocal(_)
+            | NodeRequest::Hold(_)
             | NodeRequest::DirectRead(_) => Role::Reader,
         },
         Request::Server(request) => match request {
@@ -187,7 +190,11 @@ fn required_role(request: &Request) -> Role {
 /// Whether the request concerns only keys in the scope.
 fn is_in_scope(request: &Request, scope: &Scope) -> bool {
     match request {
-        Request::Key(request) => scope.contains(request.key()),
+        Request::Key(request) => {
+            let step = request.as_write().and_then(|write| write.mutation.as_step());
+            let mut others = step.into_iter().flat_map(Step::other_locks);
+            scope.contains(request.key()) && others.all(|lock| scope.contains(&lock.key))
+        }
         Request::Range(request) => match request {
             RangeRequest::Insert(insert) => insert.entries.iter().all(|(key, _)| scope.contains(key)),
             RangeRequest::PollChanges(poll) => scope.contains(&poll.prefix),
@@ -197,6 +204,10 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
             NodeRequest::DirectRead(read) => {
                 read.keys.iter().all(|asked| asked.skipped.is_some() || scope.contains(&asked.key))
             }
+            NodeRequest::Hold(hold) => match &hold.keys {
+                HeldKeys::Keys(keys) => keys.iter().all(|key| scope.contains(key)),
+                HeldKeys::Range(range) => scope.contains_range(range),
+            },
             NodeRequest::ReadLocal(read) => scope.contains(&read.key),
             NodeRequest::Topology | NodeRequest::Status | NodeRequest::Ring(_) => true,
         },

@@ -308,6 +308,9 @@ fn show_write(write: &client::Write) -> String {
         Mutation::Delete { .. } | Mutation::DeleteIf { .. } => ("delete", String::new()),
         Mutation::Increment { by } => ("increment", format!(" {by}")),
         Mutation::Map(edit) => ("map edit", edit.name().into_iter().chain(&edit.value).map(word).collect()),
+        Mutation::Step(step) => {
+            return format!("{} {step:?}, attempt {}", show_key(&write.key), write.attempt);
+        }
         Mutation::Fetch => ("fetch", String::new()),
         Mutation::Replace(replace) => ("replace", replace.value.iter().map(word).collect()),
     };
@@ -326,7 +329,11 @@ pub(super) fn show_request(request: &Request) -> String {
         Request::Key(KeyRequest::Write(write)) => show_write(write),
         Request::Key(KeyRequest::Read(read)) => {
             let atomic = read.atomic.map_or("", |atomic| if atomic { ", atomic" } else { ", atomic=false" });
-            let what = if read.context_only { "the context of " } else { "" };
+            let what = match read.mode {
+                client::ReadMode::Values => "",
+                client::ReadMode::Context => "the context of ",
+                client::ReadMode::Peek => "the revision of ",
+            };
             format!("get {what}{} r={}{atomic}", show_key(&read.key), show_level(read.r))
         }
         Request::Range(RangeRequest::Insert(insert)) => {

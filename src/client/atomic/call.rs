@@ -12,7 +12,6 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Problem};
 
 use super::entry::AtomicEntry;
-use crate::error::UnknownOutcome;
 use crate::error::WriteError;
 use crate::lock::lock;
 use crate::platform::Platform;
@@ -21,7 +20,7 @@ use crate::platform::Platform;
 /// its error says more than a timeout.
 const GRACE: Duration = Duration::from_millis(50);
 
-pub(crate) type CallResult = Result<Finished, WriteError>;
+pub(crate) type CallResult<T = Finished> = Result<T, WriteError>;
 
 /// The result of a call's batch.
 #[derive(Clone, Debug)]
@@ -66,22 +65,22 @@ pub(crate) struct CallOptions {
 }
 
 /// The queue's side of a call.
-pub(crate) struct Call {
-    pub(crate) function: Function,
+pub(crate) struct Call<F = Function, T = Finished> {
+    pub(crate) function: F,
     pub(crate) options: CallOptions,
     stage: Arc<Mutex<Stage>>,
-    result: Sender<CallResult>,
+    result: Sender<CallResult<T>>,
 }
 
 /// The caller's side of a call. Dropping it abandons the call.
-pub(crate) struct Caller {
+pub(crate) struct Caller<T> {
     deadline: Moment,
     stage: Arc<Mutex<Stage>>,
-    result: Receiver<CallResult>,
+    result: Receiver<CallResult<T>>,
 }
 
-impl Call {
-    pub(crate) fn new(function: Function, options: CallOptions) -> (Call, Caller) {
+impl<F, T> Call<F, T> {
+    pub(crate) fn new(function: F, options: CallOptions) -> (Call<F, T>, Caller<T>) {
         let (stage, (sender, receiver)) = (Arc::new(Mutex::new(Stage::Waiting)), async_channel::bounded(1));
         let caller = Caller { deadline: options.deadline, stage: Arc::clone(&stage), result: receiver };
         (Call { function, options, stage, result: sender }, caller)
@@ -109,15 +108,15 @@ impl Call {
         *stage == next
     }
 
-    pub(crate) fn finish(self, result: CallResult) {
+    pub(crate) fn finish(self, result: CallResult<T>) {
         // Fails only if the caller has stopped waiting.
         let _ = self.result.try_send(result);
     }
 }
 
-impl Caller {
+impl<T> Caller<T> {
     /// Waits for the result, at most until the call's own deadline. Its batch may have a later one.
-    pub(crate) async fn result(self, platform: &dyn Platform) -> CallResult {
+    pub(crate) async fn result(self, platform: &dyn Platform) -> CallResult<T> {
         let timeout = async {
             platform.sleep_until(self.deadline + GRACE).await;
             None
@@ -126,13 +125,7 @@ impl Caller {
             return result;
         }
         Err(if self.abandon() == Stage::InBatch {
-            let problem = Problem::new(Code::Timeout, "timed out waiting for the key's replicas");
-            WriteError::Unknown(Box::new(UnknownOutcome {
-                problem,
-                dot: None,
-                acks: Vec::new(),
-                attempts: 1,
-            }))
+            WriteError::unknown(Problem::new(Code::Timeout, "timed out waiting for the key's replicas"))
         } else {
             let message = "timed out reading the key, or waiting for other updates to it";
             WriteError::NotApplied { problem: Problem::new(Code::Timeout, message) }
@@ -145,7 +138,7 @@ impl Caller {
     }
 }
 
-impl Drop for Caller {
+impl<T> Drop for Caller<T> {
     fn drop(&mut self) {
         self.abandon();
     }

@@ -47,6 +47,14 @@ impl Queues {
         *self.spawner.write().unwrap_or_else(PoisonError::into_inner) = Some(spawner);
     }
 
+    /// Starts a task that runs the application's functions.
+    pub(crate) fn spawn(&self, cluster: &Cluster, task: Boxed<()>) {
+        match &*self.spawner.read().unwrap_or_else(PoisonError::into_inner) {
+            Some(spawn) => spawn(task),
+            None => cluster.platform.spawn(task),
+        }
+    }
+
     pub(crate) fn is_busy(&self, key: &Bytes) -> bool {
         lock(&self.pending).contains_key(key)
     }
@@ -84,10 +92,7 @@ fn push(cluster: &Arc<Cluster>, queues: &Arc<Queues>, key: &Bytes, call: Call) {
         calls: VecDeque::from([Queued { call, precedes_snapshot: false }]),
         batch_max: usize::MAX,
     };
-    match &*queues.spawner.read().unwrap_or_else(PoisonError::into_inner) {
-        Some(spawn) => spawn(Box::pin(task.run())),
-        None => cluster.platform.spawn(Box::pin(task.run())),
-    }
+    queues.spawn(cluster, Box::pin(task.run()));
 }
 
 struct KeyTask {

@@ -15,6 +15,8 @@ use starling_core::causality::{Expected, Revision};
 use starling_core::time::WallTime;
 use starling_core::wire::client::{ReadAnswer, Replace, Written};
 
+use crate::results::reading::Reading;
+
 /// The reservation that a client asks for after one conflict. Each further conflict quadruples it, until it
 /// is long enough for the client's round trip.
 /// A nearby client thus commits within two passes through the key's queue, and one that needs a second, within
@@ -44,6 +46,17 @@ impl Snapshot {
             has_siblings: found.values.len() > 1,
             is_lease: found.is_lease,
         })
+    }
+
+    /// The state that a peek or a lock has found.
+    pub(crate) fn of_reading(reading: &Reading) -> Snapshot {
+        Snapshot {
+            value: reading.values().last().cloned(),
+            expires: reading.expiries().last().flatten(),
+            revision: reading.revision.map_or(Revision::UNWRITTEN, Revision::in_any_epoch),
+            has_siblings: reading.values().len() > 1,
+            is_lease: reading.is_lease,
+        }
     }
 
     /// Whether the key has a value or a tombstone. Only then can the revision prove that nothing has changed.

@@ -39,6 +39,7 @@ pub(crate) enum Verdict {
 pub(crate) struct Vector {
     pub(crate) replicas: ReplicaIds,
     pub(crate) atomic: bool,
+    pub(crate) peeks: bool,
     /// When the responses count as late.
     pub(crate) late_after: Duration,
     pub(crate) sent_at: OnceLock<Moment>,
@@ -48,7 +49,7 @@ pub(crate) struct Vector {
 }
 
 impl Vector {
-    pub(crate) fn new(replicas: ReplicaIds, atomic: bool, late_after: Duration) -> Arc<Vector> {
+    pub(crate) fn new(replicas: ReplicaIds, atomic: bool, peeks: bool, late_after: Duration) -> Arc<Vector> {
         let (replies, count) = (Arc::new(ReplyReceiver::new()), replicas.len());
         let receiver = Arc::clone(&replies);
         let verdicts: Boxed<_> = Box::pin(async move {
@@ -56,7 +57,7 @@ impl Vector {
             Arc::new(Mutex::new(replies.and_then(compare).unwrap_or_default()))
         });
         let (verdicts, sent_at) = (verdicts.shared(), OnceLock::new());
-        Arc::new(Vector { replicas, atomic, late_after, sent_at, replies, verdicts })
+        Arc::new(Vector { replicas, atomic, peeks, late_after, sent_at, replies, verdicts })
     }
 }
 

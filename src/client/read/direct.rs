@@ -36,7 +36,7 @@ impl DirectGet {
         cluster: &Arc<Cluster>,
         key: &Bytes,
         r: Level,
-        atomic: bool,
+        (atomic, peeks): (bool, bool),
         deadline: Moment,
     ) -> Option<DirectGet> {
         // In a write-heavy workload, send reads to the coordinator that gets the writes, which keeps the batches
@@ -53,12 +53,12 @@ impl DirectGet {
             return None;
         }
         let suits = |vector: &Vector| {
-            (vector.atomic, vector.replicas.len()) == (atomic, majority)
+            (vector.atomic, vector.peeks, vector.replicas.len()) == (atomic, peeks, majority)
                 && vector.replicas.iter().all(|node| replicas.contains(node))
         };
         let create = || {
             let (replicas, late_after) = choose_replicas(cluster, key, majority)?;
-            Some(Vector::new(replicas, atomic, late_after))
+            Some(Vector::new(replicas, atomic, peeks, late_after))
         };
         let Joined { vector, place, is_full } = cluster.vectors.join(key, deadline, reads, suits, create)?;
         let get = DirectGet { vector, place, deadline, is_repeated: false };
@@ -130,7 +130,8 @@ impl DirectGet {
             if self.is_repeated || !matches!(verdict, Verdict::Skipped(Skipped::Later)) {
                 return Some(verdict);
             }
-            let alone = Vector::new(self.vector.replicas.clone(), self.vector.atomic, self.vector.late_after);
+            let Vector { replicas, atomic, peeks, late_after, .. } = &*self.vector;
+            let alone = Vector::new(replicas.clone(), *atomic, *peeks, *late_after);
             *self = DirectGet::send_apart(cluster, alone, std::slice::from_ref(key), self.deadline);
             self.is_repeated = true;
         }
@@ -154,7 +155,8 @@ impl DirectGet {
 fn send(cluster: &Arc<Cluster>, vector: &Vector, keys: &[Bytes], deadline: Moment) {
     let now = *vector.sent_at.get_or_init(|| cluster.now());
     for (replica, number) in vector.replicas.iter().zip(1..) {
-        let request = Request::from(DirectRead::new(keys.iter().cloned(), number == 1, vector.atomic));
+        let read = DirectRead::new(keys.iter().cloned(), number == 1, vector.atomic);
+        let request = Request::from(DirectRead { peeks: vector.peeks, ..read });
         let replies = Arc::clone(vector.replies.sender());
         cluster.send(*replica, Attempt { number, request, deadline, replies }, now);
     }

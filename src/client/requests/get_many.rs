@@ -1,49 +1,32 @@
-//! Reads many keys, one *window* of them at a time.
+//! A read of many keys.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::{Stream, StreamExt, future, stream};
+use futures_lite::{Stream, StreamExt};
 use starling_core::wire::client::Level;
 
-use super::batch;
 use crate::client::{Client, bytes_of};
 use crate::cluster::Cluster;
-use crate::cluster::vectors::Verdict;
 use crate::error::ReadError;
-use crate::operation;
 use crate::options::ReadOptions;
-use crate::read::Reader;
-use crate::read::direct::DirectGet;
+use crate::read::consistent::ConsistentRead;
+use crate::read::many::ManyReads;
 use crate::results::reading::Reading;
-
-/// Enough for several vectors, so that each node handles more than one when it wakes up, and few enough to leave room for
-/// other reads in the client's throttle.
-const WINDOW_KEYS_MAX: usize = 512;
-
-/// A window starts no more reads once it holds this many bytes of values.
-const WINDOW_BYTES_MAX: usize = 8 << 20;
-
-type ReadResult = Result<Reading, ReadError>;
 
 /// A read of many keys. Set any options, then await it. Created by [`Client::get_many`](crate::Client::get_many).
 #[derive(Clone)]
 #[must_use = "a get does nothing until it is awaited"]
-pub struct GetMany {
-    cluster: Arc<Cluster>,
-    keys: Vec<Bytes>,
-    options: ReadOptions,
-}
+pub struct GetMany(ManyReads);
 
 impl Client {
     /// Reads many keys with few messages, and returns one result for each key, in the same order.
     ///
     /// Each key has the guarantees of a [get](Client::get), and may fail while others succeed. The results are not a
-    /// snapshot.
+    /// snapshot, unless the read is [consistent](GetMany::consistent).
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -61,117 +44,50 @@ impl Client {
 impl GetMany {
     pub(crate) fn new(cluster: Arc<Cluster>, keys: Vec<Bytes>) -> GetMany {
         let options = ReadOptions::new(&cluster.options.deadlines);
-        GetMany { cluster, keys, options }
+        GetMany(ManyReads { cluster, keys, options })
     }
 
     /// Sets the consistency level; see [`Get::r`](crate::Get::r).
     pub fn r(mut self, level: Level) -> GetMany {
-        self.options.r = level;
+        self.0.options.r = level;
         self
     }
 
     /// Sets the time limit for each key, from when its read starts. Default:
     /// [`Deadlines::request`](crate::Deadlines::request).
     pub fn deadline(mut self, deadline: Duration) -> GetMany {
-        self.options.common.deadline = deadline;
+        self.0.options.common.deadline = deadline;
         self
     }
 
     /// Sets how long to wait for unavailable replicas; see [`Get::wait_for_owners`](crate::Get::wait_for_owners).
     pub fn wait_for_owners(mut self, at_most: Duration) -> GetMany {
-        self.options.common.wait_for_owners = at_most;
+        self.0.options.common.wait_for_owners = at_most;
         self
+    }
+
+    /// Returns a state that all of the keys had at one instant during the call, so it shows each
+    /// [transaction](Client::transaction) wholly or not at all. It takes no locks, and needs only the right to read.
+    ///
+    /// The read always asks majorities, and succeeds or fails as a whole. The [deadline](GetMany::deadline) applies to all of it.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// for balance in client.get_many(["alice", "bob"]).consistent().await? {
+    ///     println!("{:?}", balance.single()?);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn consistent(self) -> Result<Vec<Reading>, ReadError> {
+        ConsistentRead::new(&self.0.cluster, self.0.options.common).of_keys(&self.0.keys).await
     }
 
     /// Returns the results one by one, for values that may not fit in memory together. The stream reads ahead by up to
     /// 512 keys, and by fewer once their values add up to 8 MiB.
     pub fn stream(self) -> impl Stream<Item = Result<Reading, ReadError>> + Send + Unpin {
-        self.results(true)
+        self.0.results(true)
     }
-
-    /// With `reports_early`, a window ends at a failure, since each further get could wait out its whole deadline.
-    fn results(self, reports_early: bool) -> impl Stream<Item = ReadResult> + Send + Unpin {
-        let windows = stream::unfold((self, 0, WINDOW_KEYS_MAX), move |(get, done, keys_max)| async move {
-            let rest = get.keys.get(done..).filter(|rest| !rest.is_empty())?;
-            let results = get.read_window(&rest[..rest.len().min(keys_max)], reports_early).await;
-            let bytes: usize = results.iter().flatten().map(value_bytes).sum();
-            let keys_max = (WINDOW_BYTES_MAX / (bytes / results.len()).max(1)).clamp(1, WINDOW_KEYS_MAX);
-            let done = done + results.len();
-            Some((stream::iter(results), (get, done, keys_max)))
-        });
-        Box::pin(windows.flatten())
-    }
-
-    /// Reads the first keys, at least one.
-    async fn read_window(&self, keys: &[Bytes], reports_early: bool) -> Vec<ReadResult> {
-        let (GetMany { cluster, options, .. }, started) = (self, self.cluster.now());
-        let mut permit = match operation::admit(
-            cluster,
-            &cluster.read_throttle,
-            keys.len(),
-            options.common.deadline,
-        )
-        .await
-        {
-            Ok(permit) => permit,
-            Err(failure) => return vec![Err(failure.into()); keys.len()],
-        };
-        // A vector of one may return a large value, so the vectors are limited like the requests of a batch.
-        let (mut reads, mut vectors_left) = (Vec::with_capacity(keys.len()), batch::concurrency(cluster));
-        for key in keys {
-            let reader = Reader { cluster, key: key.clone(), options: *options };
-            let direct = reader.start_directly(started);
-            vectors_left -= usize::from(direct.as_ref().is_some_and(DirectGet::is_first));
-            reads.push((reader, direct));
-            if vectors_left == 0 {
-                break;
-            }
-        }
-        future::yield_now().await;
-        reads.iter().flat_map(|(_, direct)| direct).for_each(|direct| direct.send(cluster));
-
-        let (mut agreed, mut others) = (Vec::with_capacity(reads.len()), Vec::new());
-        for (reader, direct) in reads {
-            if let Some(direct) = &direct
-                && let Some(Verdict::Agreed(answer)) = direct.verdict(cluster, direct.hedge_at(cluster)).await
-            {
-                cluster.direct_read_credit.record(true);
-                agreed.push(Some(Reading::new(reader.key, answer, direct.first_replica())));
-            } else {
-                agreed.push(None);
-                others.push((reader, direct));
-            }
-        }
-
-        // The other keys continue as single gets. Waiting for their turn does not count towards their deadlines.
-        permit.shrink(others.len().min(batch::concurrency(cluster)));
-        let (bytes, has_failed, queued) = (&AtomicUsize::new(0), &AtomicBool::new(false), cluster.now());
-        let finish = |(reader, direct): (Reader<'_>, _)| {
-            let (key, started) = (reader.key, started + cluster.now().since(queued));
-            async move {
-                let reading = Reader { cluster, key, options: *options }.finish(started, direct).await;
-                let reading = reading.inspect_err(|_| has_failed.store(reports_early, Ordering::Relaxed))?;
-                bytes.fetch_add(value_bytes(&reading), Ordering::Relaxed);
-                Ok(reading)
-            }
-        };
-        let mut others = others.into_iter();
-        let has_room =
-            || bytes.load(Ordering::Relaxed) < WINDOW_BYTES_MAX && !has_failed.load(Ordering::Relaxed);
-        let gets = std::iter::from_fn(|| others.next().filter(|_| has_room()).map(finish));
-        let mut finished = batch::run(cluster, gets).await.into_iter();
-        let results = Vec::from_iter(
-            agreed.into_iter().map_while(|reading| reading.map(Ok).or_else(|| finished.next())),
-        );
-        if results.iter().any(Result::is_ok) {
-            permit.succeed();
-        }
-        results
-    }
-}
-
-fn value_bytes(reading: &Reading) -> usize {
-    reading.values().iter().map(Bytes::len).sum()
 }
 
 impl IntoFuture for GetMany {
@@ -179,6 +95,6 @@ impl IntoFuture for GetMany {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.results(false).collect())
+        Box::pin(self.0.results(false).collect())
     }
 }

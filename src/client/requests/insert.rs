@@ -10,7 +10,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Request};
 use starling_core::wire::insert::{Insert, Insertion};
 
-use super::batch;
+use crate::batch;
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::cluster::latency::RequestKind;

@@ -9,19 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::{Stream, StreamExt, future, stream};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, ListKeys, ListedKeys, Problem, Request};
+use starling_core::wire::client::{Code, Level, ListKeys, ListedKeys, Problem};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
-use super::batch;
 use super::get::Get;
 use super::get_many::GetMany;
+use crate::batch;
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::cluster::latency::RequestKind;
 use crate::error::ReadError;
-use crate::operation::query::Query;
-use crate::operation::{self, Policy, Target};
 use crate::options::CommonOptions;
+use crate::read::consistent::ConsistentRead;
+use crate::read::list_keys;
 use crate::results::reading::Reading;
 
 /// The page size unless [`List::limit`] overrides it.
@@ -196,6 +195,27 @@ impl List {
         })
     }
 
+    /// Returns all keys with their values, as they were at one instant during the call; see [`GetMany::consistent`]. A
+    /// range with more than 10,000 keys is refused. The [limit](List::limit) does not apply.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let accounts = client.list("account:").consistent().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn consistent(self) -> Result<Vec<Reading>, ReadError> {
+        ConsistentRead::new(&self.cluster, self.options).of_range(self.narrowed_range()).await
+    }
+
+    /// No key is empty, so an empty cursor means the start in either direction.
+    fn narrowed_range(&self) -> KeyRange {
+        self.after
+            .iter()
+            .filter(|key| !key.is_empty())
+            .fold(self.range.clone(), |range, key| range.after(key))
+    }
+
     /// Chains the streams that `expand` returns for each page's keys, up to the first error.
     ///
     /// With `lists_ahead`, a page's first item and the next page are fetched together. No request is in flight while the
@@ -234,9 +254,7 @@ impl List {
             let message = "the consistency level of a listing must be one or majority";
             return Err(ReadError::Refused(Problem::new(Code::BadRequest, message)));
         }
-        // No key is empty, so an empty cursor means the start in either direction.
-        self.range =
-            self.after.iter().filter(|key| !key.is_empty()).fold(self.range, |range, key| range.after(key));
+        self.range = self.narrowed_range();
         let ends_at = self.cluster.now() + self.options.deadline;
         let (mut page, mut bytes) = (KeyPage::default(), 0);
         // Deleted and expired keys use up a request's limit without filling the page. Each further request
@@ -274,12 +292,7 @@ impl List {
     /// as `undecided`, to find out whether they exist.
     #[doc(hidden)]
     pub async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
-        let target = self.cluster.via().map_or(Target::Any, Target::Node);
-        let extract = |answer| if let Answer::Keys(listed) = answer { Some(listed) } else { None };
-        let query = Query { request: Request::from(ask), extract };
-        let policy =
-            Policy { kind: RequestKind::of(&query.request), ..self.cluster.policy(target, self.options) };
-        Ok(operation::run(&self.cluster, policy, query).await.map_err(ReadError::from)?.value)
+        list_keys(&self.cluster, ask, self.options).await
     }
 
     /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,

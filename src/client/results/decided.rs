@@ -1,8 +1,10 @@
 //! The result of a conditional write.
 
 use bytes::Bytes;
+use starling_core::causality::Condition;
 use starling_core::wire::client::ReadAnswer;
 
+use super::reading::Reading;
 use super::receipt::Receipt;
 
 /// The result of a conditional write.
@@ -29,6 +31,25 @@ impl Decided {
     #[must_use]
     pub fn is_done(&self) -> bool {
         matches!(self, Decided::Done(_))
+    }
+}
+
+impl Found {
+    pub(crate) fn of(reading: &Reading) -> Found {
+        Found {
+            values: reading.values().to_vec(),
+            version: reading.siblings().last().map(|newest| newest.dot.at.0),
+        }
+    }
+
+    /// Whether these values satisfy the condition.
+    pub(crate) fn satisfies(&self, condition: &Condition) -> bool {
+        match (condition, &self.values[..]) {
+            (Condition::Absent, values) => values.is_empty(),
+            (Condition::Value(expected), [only]) => only == expected,
+            (Condition::Version(expected), [_]) => self.version == Some(*expected),
+            (Condition::Value(_) | Condition::Version(_), _) => false,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use starling_core::causality::{FieldTag, Sibling};
+use starling_core::causality::{FieldTag, Revision, Sibling};
 use starling_core::id::NodeId;
 use starling_core::time::WallTime;
 use starling_core::wire::client::ReadAnswer;
@@ -27,9 +27,11 @@ pub struct Reading {
     coordinator: NodeId,
     expires: Option<WallTime>,
     others_expire: Vec<Option<WallTime>>,
-    is_lease: bool,
+    pub(crate) is_lease: bool,
     fields: Vec<FieldTag>,
     has_skipped: bool,
+    /// Set only by a peek that has not found the key busy.
+    pub(crate) revision: Option<Revision>,
 }
 
 /// A key has several concurrent values where one was expected. The field is the number of values.
@@ -52,6 +54,7 @@ impl Reading {
             is_lease: answer.is_lease,
             fields: answer.fields,
             has_skipped: false,
+            revision: answer.revision,
         }
     }
 

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use starling_core::causality::Refusal;
-use starling_core::wire::client::{Code, Level, Mutation, Problem, Reason, Write};
+use starling_core::wire::client::{Code, Level, Mutation, Problem, ReadMode, Reason, Write};
 
 use super::outcome::{FailedWrite, WriteResult};
 use super::plan::Plan;
@@ -58,7 +58,7 @@ async fn read_context(cluster: &Arc<Cluster>, plan: &mut Plan) -> Result<(), Pro
     // The read must not need more replicas than the write.
     let r = if plan.sloppy { Level::One } else { plan.w };
     let options =
-        ReadOptions { r, atomic: None, coordinated: true, context_only: true, common: plan.options };
+        ReadOptions { r, atomic: None, coordinated: true, mode: ReadMode::Context, common: plan.options };
     let reading = read(cluster, plan.key.clone(), options).await.map_err(|error| error.problem().clone())?;
     // This node need not catch up with the context.
     plan.first_node = Some(reading.coordinator());

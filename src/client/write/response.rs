@@ -2,6 +2,7 @@
 
 use starling_core::causality::Refusal;
 use starling_core::wire::client::{Answer, Code, Mutation, Outcome, Problem, ReadAnswer, Write, Written};
+use starling_core::wire::transaction::Stepped;
 
 /// The result of one kind of write.
 pub(crate) trait Response: Sized {
@@ -32,6 +33,12 @@ impl Response for ReadAnswer {
             Answer::Read(found) if has_revision(&found, write) => Ok(found),
             answer => Err(Box::new(answer)),
         }
+    }
+}
+
+impl Response for Stepped {
+    fn of(answer: Answer, _: &Write) -> Result<Stepped, Box<Answer>> {
+        if let Answer::Stepped(stepped) = answer { Ok(stepped) } else { Err(Box::new(answer)) }
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_lite::future;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Write};
+use starling_core::wire::client::{Code, Mutation, Write};
 
 use super::attempts;
 use super::outcome::WriteResult;
@@ -76,8 +76,11 @@ pub(crate) async fn send_for<T: Response>(cluster: &Arc<Cluster>, mut plan: Plan
 
 /// The first attempt of an operation that starts now, or of the one that the plan repeats.
 fn write_of(plan: &Plan, cluster: &Cluster) -> Write {
-    let (now, in_session) = (cluster.time().at(cluster.now()), plan.mutation.is_atomic());
-    let operation = plan.repeats.unwrap_or_else(|| cluster.next_operation(in_session, now));
+    let now = cluster.time().at(cluster.now());
+    let operation = plan.repeats.unwrap_or_else(|| match plan.mutation {
+        Mutation::Step(_) => cluster.next_transaction_operation(now),
+        _ => cluster.next_operation(plan.mutation.is_atomic(), now),
+    });
     Write {
         key: plan.key.clone(),
         mutation: plan.mutation.clone().expiring(plan.expiry.map(|expiry| expiry.time(now))),

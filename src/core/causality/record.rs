@@ -21,6 +21,7 @@ mod hash;
 mod kind_check;
 mod late_increments;
 mod lease;
+mod lock;
 mod map;
 #[cfg(feature = "planted-bugs")]
 mod planted;
@@ -42,6 +43,9 @@ pub use hash::RecordHash;
 pub use kind_check::{KindCheck, WriteKind};
 use late_increments::LateIncrements;
 pub use lease::{lease_holder, lease_value};
+pub use lock::{
+    Basis, Lock, LockId, LockRole, ProposedStep, Staged, Step, TRANSACTION_KEYS_MAX, patience_max,
+};
 pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
 pub use proposal::Proposal;
 pub use put::{Put, PutKind};
@@ -116,6 +120,8 @@ struct Parts {
     late: Option<Box<LateIncrements>>,
     /// Covers the partial sums that the register had when tombstone GC closed it. Never empty.
     void_sums: Option<Box<VersionVector>>,
+    /// Part of a register's state.
+    lock: Option<Box<Lock>>,
 }
 
 /// A change to one key's record. It is sent to the disk as data and executed there by [`Record::apply`].
@@ -244,6 +250,8 @@ impl Record {
         match self.siblings().len() {
             // Whether the key exists depends on the time.
             _ if self.has_expiry() => KeyState::Mixed,
+            // A transaction may have changed it.
+            _ if self.is_locked() => KeyState::Mixed,
             // A read adds the increments.
             _ if self.has_late_increments() => KeyState::Mixed,
             // Only a ballot can tell whether this state will be chosen.

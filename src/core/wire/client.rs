@@ -27,6 +27,7 @@ pub use super::problem::{Code, Problem, Reason};
 pub use super::request::{KeyRequest, NodeRequest, RangeRequest, Request, ServerRequest};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
+use super::transaction::Stepped;
 pub use super::write::{MapEdit, Mutation, Replace, Write};
 use crate::causality::{ContextToken, Dot, FieldTag, Item, Revision, Sibling};
 use crate::id::{ClusterId, Incarnation, NodeId};
@@ -89,15 +90,25 @@ pub struct Read {
     /// Whether a majority must hold the result before it is returned, so that no later majority read returns
     /// an older value. By default it must, unless `r` is below a majority.
     pub atomic: Option<bool>,
-    /// Asks only for the context with which to overwrite or delete the key. An absent key then has one too, and a register has none.
-    pub context_only: bool,
+    pub mode: ReadMode,
+}
+
+/// The part of a key's state that a read asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadMode {
+    #[default]
+    Values,
+    /// Only the context with which to overwrite or delete the key. An absent key then has one too, and a register has none.
+    Context,
+    /// The values and the revision. Instead of waiting for a lock or a ballot, the node responds with [`Answer::Busy`].
+    Peek,
 }
 
 impl Read {
     /// A read with the default options.
     #[must_use]
     pub fn new(key: Bytes, r: Level) -> Read {
-        Read { key, r, atomic: None, context_only: false }
+        Read { key, r, atomic: None, mode: ReadMode::Values }
     }
 }
 
@@ -115,6 +126,12 @@ pub enum Answer {
     },
     /// Response to `Read`, and to a [fetch](Mutation::Fetch).
     Read(ReadAnswer),
+    /// Response to a [step](Mutation::Step) of a transaction.
+    Stepped(Stepped),
+    /// Response to a [peek](ReadMode::Peek) at a key that is locked, or has a ballot in progress.
+    Busy,
+    /// Response to `Hold`.
+    Held,
     /// Response to `Explain`.
     Explained(Explanation),
     /// Response to `Topology`.
@@ -166,6 +183,7 @@ impl Answer {
             Answer::Written(Written { found: Some(found), .. }) | Answer::ConditionFailed { found, .. } => {
                 (Some(&found.values), &[][..])
             }
+            Answer::Stepped(Stepped::Locked { found: Some(found), .. }) => (Some(&found.values), &[][..]),
             Answer::Direct(Some(reply)) => (None, &reply.keys[..]),
             _ => (None, &[][..]),
         };
@@ -181,21 +199,7 @@ impl Answer {
                 problem.as_ref()
             }
             Answer::Refused(problem) => Some(problem),
-            Answer::ConditionFailed { .. } => None,
-            Answer::Explained(_)
-            | Answer::Topology(_)
-            | Answer::Status(_)
-            | Answer::Admin(_)
-            | Answer::Releases(_)
-            | Answer::Ring(_)
-            | Answer::Keys(_)
-            | Answer::LocalRecord(_)
-            | Answer::Changes(_)
-            | Answer::Settings(_)
-            | Answer::Activity(_)
-            | Answer::Access(_)
-            | Answer::Inserted(_)
-            | Answer::Direct(_) => None,
+            _ => None,
         }
     }
 
@@ -207,20 +211,7 @@ impl Answer {
             Answer::Read(read) => !read.available,
             Answer::Refused(_) => true,
             Answer::ConditionFailed { is_final, .. } => !is_final,
-            Answer::Explained(_)
-            | Answer::Topology(_)
-            | Answer::Status(_)
-            | Answer::Admin(_)
-            | Answer::Releases(_)
-            | Answer::Ring(_)
-            | Answer::Keys(_)
-            | Answer::LocalRecord(_)
-            | Answer::Changes(_)
-            | Answer::Settings(_)
-            | Answer::Activity(_)
-            | Answer::Access(_)
-            | Answer::Inserted(_)
-            | Answer::Direct(_) => false,
+            _ => false,
         }
     }
 }
@@ -293,7 +284,7 @@ pub struct ReadAnswer {
     /// Whether the only value is a lease.
     #[doc(hidden)]
     pub is_lease: bool,
-    /// The key's revision. Set only in the responses of an atomic update.
+    /// The key's revision. Set only for an atomic update, a lock or a peek.
     pub revision: Option<Revision>,
     /// Which of the values are map entries, sorted by dot.
     pub fields: Vec<FieldTag>,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::client::ReadAnswer;
-use crate::causality::{ContextToken, RecordHash, Sibling};
+use crate::causality::{ContextToken, RecordHash, Revision, Sibling};
 use crate::id::NodeId;
 use crate::ring::view::SlotDigest;
 use crate::time::WallTime;
@@ -20,6 +20,8 @@ pub struct DirectRead {
     pub wants_values: bool,
     /// Whether no later read may return an older state.
     pub atomic: bool,
+    /// Whether the values come with their revision, as for a [peek](super::client::ReadMode::Peek).
+    pub peeks: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +35,7 @@ pub struct DirectKey {
 impl DirectRead {
     pub fn new(keys: impl IntoIterator<Item = Bytes>, wants_values: bool, atomic: bool) -> DirectRead {
         let keys = keys.into_iter().map(|key| DirectKey { key, skipped: None }).collect();
-        DirectRead { keys, wants_values, atomic }
+        DirectRead { keys, wants_values, atomic, peeks: false }
     }
 
     /// The key of a vector of one. Only such a read may wait for the disk or the reply budget, because it delays
@@ -100,6 +102,7 @@ pub struct Shown {
     pub others_expire: Vec<Option<WallTime>>,
     /// Whether the only value is a lease.
     pub is_lease: bool,
+    pub revision: Option<Revision>,
 }
 
 /// Combines the replies for one key on the client, each with its [node](DirectReply::node) and [time](DirectReply::time).
@@ -119,7 +122,7 @@ pub fn agreed(states: impl IntoIterator<Item = (NodeId, Option<WallTime>, Held)>
         replies.push(node);
         (values, latest) = (values.or(shown), latest.max(time));
     }
-    let ((_, _, majority), Shown { values, deleted, context, expires, others_expire, is_lease }) =
+    let ((_, _, majority), Shown { values, deleted, context, expires, others_expire, is_lease, revision }) =
         (first?, values?);
     let is_live = others_expire.iter().chain([&expires]).flatten().all(|at| Some(*at) > latest);
     (is_live && replies.len() >= usize::from(majority)).then_some(ReadAnswer {
@@ -132,7 +135,7 @@ pub fn agreed(states: impl IntoIterator<Item = (NodeId, Option<WallTime>, Held)>
         expires,
         others_expire,
         is_lease,
-        revision: None,
+        revision,
         fields: Vec::new(),
     })
 }

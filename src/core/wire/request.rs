@@ -10,6 +10,7 @@ use super::client::{
     RingRequest, Write,
 };
 use super::link::Relay;
+use super::transaction::Hold;
 
 /// A client request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +57,8 @@ pub enum NodeRequest {
     ReadLocal(ReadLocal),
     /// One replica's part of a read that the client coordinates.
     DirectRead(DirectRead),
+    /// Delays writes for a moment.
+    Hold(Hold),
 }
 
 /// A request that concerns the process. The server answers it without the protocol.
@@ -163,5 +166,5 @@ macro_rules! conversions {
 
 conversions!(Key(KeyRequest): Write(Write), Read(Read));
 conversions!(Range(RangeRequest): ListKeys(ListKeys), PollChanges(PollChanges), Insert(Insert));
-conversions!(Node(NodeRequest): Ring(RingRequest), ReadLocal(ReadLocal), DirectRead(DirectRead));
+conversions!(Node(NodeRequest): Ring(RingRequest), ReadLocal(ReadLocal), DirectRead(DirectRead), Hold(Hold));
 conversions!(Server(ServerRequest): Admin(AdminRequest), Activity(ActivityRequest), Relay(Relay));

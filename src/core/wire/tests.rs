@@ -120,7 +120,7 @@ fn writes() -> Vec<(&'static str, KeyRequest)> {
 /// The requests that a node may forward to another.
 fn forwarded_requests() -> Vec<(&'static str, KeyRequest)> {
     let read = KeyRequest::Read(Read { atomic: Some(true), ..Read::new(key(), Level::All) });
-    let context = KeyRequest::Read(Read { context_only: true, ..Read::new(key(), Level::Majority) });
+    let context = KeyRequest::Read(Read { mode: ReadMode::Context, ..Read::new(key(), Level::Majority) });
     [
         writes(),
         vec![("read", read), ("read-context", context), ("explain", KeyRequest::Explain { key: key() })],

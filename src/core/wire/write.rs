@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::client::Level;
-use crate::causality::{Condition, ContextToken, Expected, Item, MapTarget, OperationId};
+use crate::causality::{Basis, Condition, ContextToken, Expected, Item, MapTarget, OperationId, Step};
 use crate::codec::SharedBytes;
 use crate::time::WallTime;
 
@@ -57,6 +57,7 @@ impl Write {
     pub fn needs_first_replica(&self) -> bool {
         match &self.mutation {
             Mutation::Replace(replace) => !replace.reserve.is_zero() || self.is_keyed,
+            Mutation::Step(step) => step.waits(),
             mutation => matches!(mutation, Mutation::PutIf { .. } | Mutation::DeleteIf { .. }),
         }
     }
@@ -72,7 +73,15 @@ impl Write {
     /// value whose new expiry time seems to have passed.
     #[must_use]
     pub fn depends_on_time(&self) -> bool {
-        self.expires().is_some() || self.mutation.as_replace().is_some_and(|replace| replace.value.is_none())
+        let writes =
+            self.mutation.as_replace().is_some() || self.mutation.as_step().and_then(Step::write).is_some();
+        self.expires().is_some() || writes && self.mutation.value().is_none()
+    }
+
+    /// The operation whose mark the write may leave. A lock's mark is left when its write is applied.
+    #[must_use]
+    pub fn marked_as(&self) -> OperationId {
+        if let Some(Step::Lock { owner, .. }) = self.mutation.as_step() { *owner } else { self.operation }
     }
 
     /// When the written value expires, in node time.
@@ -83,6 +92,7 @@ impl Write {
             Mutation::Put { expires, .. } | Mutation::PutIf { expires, .. } => *expires,
             Mutation::Replace(replace) => replace.expires,
             Mutation::Map(edit) => edit.expires,
+            Mutation::Step(step) => step.write()?.expires,
             Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
@@ -125,6 +135,8 @@ pub enum Mutation {
     Replace(Replace),
     /// Edits a map.
     Map(Box<MapEdit>),
+    /// One ballot of a transaction.
+    Step(Box<Step>),
 }
 
 /// Replaces the values of a map's field that the context covers.
@@ -251,6 +263,7 @@ impl Mutation {
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
             | Mutation::Fetch
+            | Mutation::Step(_)
             | Mutation::Replace(_) => {}
         }
         self
@@ -262,6 +275,7 @@ impl Mutation {
             Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => Some(value),
             Mutation::Replace(replace) => replace.value.as_ref(),
             Mutation::Map(edit) => edit.value.as_ref(),
+            Mutation::Step(step) => step.write()?.value.as_ref(),
             Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
@@ -278,6 +292,7 @@ impl Mutation {
             | Mutation::PutIf { .. }
             | Mutation::DeleteIf { .. }
             | Mutation::Fetch
+            | Mutation::Step(_)
             | Mutation::Replace(_) => None,
         }
     }
@@ -293,6 +308,7 @@ impl Mutation {
             | Mutation::PutIf { .. }
             | Mutation::DeleteIf { .. }
             | Mutation::Fetch
+            | Mutation::Step(_)
             | Mutation::Replace(_) => {}
         }
     }
@@ -300,9 +316,11 @@ impl Mutation {
     #[must_use]
     pub fn is_conditional(&self) -> bool {
         match self {
-            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Fetch | Mutation::Replace(_) => {
-                true
-            }
+            Mutation::PutIf { .. }
+            | Mutation::DeleteIf { .. }
+            | Mutation::Fetch
+            | Mutation::Replace(_)
+            | Mutation::Step(_) => true,
             Mutation::Put { .. }
             | Mutation::Delete { .. }
             | Mutation::Increment { .. }
@@ -315,10 +333,28 @@ impl Mutation {
         matches!(self, Mutation::Increment { .. })
     }
 
-    /// Whether the request is part of an atomic update.
+    #[must_use]
+    pub fn as_step(&self) -> Option<&Step> {
+        if let Mutation::Step(step) = self { Some(step) } else { None }
+    }
+
+    /// Whether a successful response has the key's values.
+    #[must_use]
+    pub fn returns_values(&self) -> bool {
+        *self == Mutation::Fetch || matches!(self.as_step(), Some(Step::Lock { basis: Basis::Current, .. }))
+    }
+
+    /// Whether this ends a transaction's lock. That may fail only for lack of a quorum, or the lock would stay for ever.
+    #[must_use]
+    pub fn is_release(&self) -> bool {
+        matches!(self.as_step(), Some(Step::Release { .. }))
+    }
+
+    /// Whether the request is part of an atomic update, or takes a transaction's lock.
     #[must_use]
     pub fn is_atomic(&self) -> bool {
         matches!(self, Mutation::Fetch | Mutation::Replace(_))
+            || matches!(self.as_step(), Some(Step::Lock { .. }))
     }
 
     /// The request, if this is a step of an atomic update.
@@ -346,9 +382,12 @@ impl Mutation {
     }
 
     /// Whether the write bypasses throttling and admission control. Lease renewals are compare-and-sets, and
-    /// must not queue behind other writes.
+    /// must not queue behind other writes. Nor must a transaction that holds locks, for which those may be waiting.
     #[must_use]
     pub fn is_urgent(&self) -> bool {
-        matches!(self, Mutation::PutIf { .. } | Mutation::DeleteIf { .. })
+        match self.as_step() {
+            Some(step) => !matches!(step, Step::Lock { primary: None, .. }),
+            None => matches!(self, Mutation::PutIf { .. } | Mutation::DeleteIf { .. }),
+        }
     }
 }

@@ -226,6 +226,12 @@ impl Node {
                     coordinator.start_local_read(origin, &read.key, time_left, env);
                 });
             }
+            Request::Node(NodeRequest::Hold(hold)) => {
+                return self.coordinate(now, client, out, |coordinator, origin, env| {
+                    env.answer(origin, Answer::Held);
+                    coordinator.hold(hold, env);
+                });
+            }
             Request::Node(NodeRequest::DirectRead(read)) => {
                 let keys = read.keys.iter().filter(|asked| asked.skipped.is_none()).count() as u64;
                 self.counts.direct_reads += keys;

@@ -3,8 +3,9 @@
 //! The `problem` field says *why* a write was not committed, but never whether it was applied. Only the
 //! outcome says that, and other attempts of the same write may have a different outcome.
 
-use starling_core::causality::{ContextToken, Dot, Record, Refusal};
-use starling_core::id::NodeId;
+use starling_core::causality::{ContextToken, Dot, Record, Refusal, Revision};
+use starling_core::id::{GcEpoch, NodeId};
+use starling_core::time::WallTime;
 use starling_core::wire::client::{Code, Outcome, Problem, ReadAnswer, Write, Written};
 
 use super::env::ReplicationEnv;
@@ -17,9 +18,20 @@ pub(super) fn shown(
     replies: Vec<NodeId>,
     env: &ReplicationEnv<'_>,
 ) -> ReadAnswer {
+    shown_at(env.node.node_time(), record, key, replies, env)
+}
+
+/// Like [`shown`], with the values that have expired by this node time left out.
+pub(super) fn shown_at(
+    time: WallTime,
+    record: Option<&Record>,
+    key: &[u8],
+    replies: Vec<NodeId>,
+    env: &ReplicationEnv<'_>,
+) -> ReadAnswer {
     let context = record.map(|record| context_to_show(record, key, env));
     let expiring = record.filter(|record| record.has_expiry());
-    let record = record.map(|record| record.shown_at(env.node.node_time()));
+    let record = record.map(|record| record.shown_at(time));
     let record = record.as_ref();
     let values = record.map(Record::distinct_values).unwrap_or_default();
     let expiries = expiring.zip(record).map(|(stored, shown)| stored.expiries_of(&values, shown));
@@ -45,6 +57,15 @@ pub(super) fn shown(
     }
 }
 
+/// The revision for a peek, whose replicas have completed GC rounds up to `committed`.
+pub(super) fn peeked_revision(
+    record: Option<&Record>,
+    committed: GcEpoch,
+    env: &ReplicationEnv<'_>,
+) -> Revision {
+    record.map_or(Revision::UNWRITTEN, |record| record.revision_at(env.node.node_time())).in_epoch(committed)
+}
+
 /// The context that goes with a record's values.
 fn context_to_show(record: &Record, key: &[u8], env: &ReplicationEnv<'_>) -> ContextToken {
     match record.is_counter() {
@@ -53,7 +74,7 @@ fn context_to_show(record: &Record, key: &[u8], env: &ReplicationEnv<'_>) -> Con
     }
 }
 
-/// Builds the response to a read that asks [only for the context](starling_core::wire::client::Read::context_only).
+/// Builds the response to a read that asks [only for the context](starling_core::wire::client::ReadMode::Context).
 pub(super) fn context_of(
     record: Option<&Record>,
     key: &[u8],

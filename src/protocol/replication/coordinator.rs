@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{OPERATION_LIFETIME, OperationId};
-use starling_core::id::{NodeId, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, KeyRequest, Mutation, Problem, RangeRequest};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Mutation, Problem, RangeRequest, Write};
 
 use super::counters::Increment;
 use super::env::{Origin, ReplicationEnv};
@@ -32,7 +32,10 @@ use super::routing::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, 
 use super::routing::dispatch::{Dispatch, dispatch};
 use super::routing::forward::{Forward, learn_from_retry};
 use super::time;
+use super::transactions::holds::Holds;
 use super::wait::Wait;
+
+mod transactions;
 
 /// The operations in flight, indexed by request id and by deadline: a Request Waiting List (*Patterns of
 /// Distributed Systems*).
@@ -45,6 +48,18 @@ pub struct Coordinator {
     receiver: IdempotentReceiver,
     turns: Turns,
     admission: Admission,
+    holds: Holds<(Arrival, Write)>,
+    /// When the holds or the settler next need a tick.
+    transactions_due: Moment,
+}
+
+/// A request on one key that has been admitted.
+#[derive(Clone, Copy, Debug)]
+struct Arrival {
+    origin: Origin,
+    arrived: Moment,
+    deadline: Moment,
+    work: u64,
 }
 
 #[derive(Debug)]
@@ -111,6 +126,8 @@ impl Coordinator {
             receiver: IdempotentReceiver::default(),
             turns: Turns::default(),
             admission: Admission::default(),
+            holds: Holds::default(),
+            transactions_due: Moment::NEVER,
         }
     }
 
@@ -143,6 +160,17 @@ impl Coordinator {
     pub fn start_on_key(
         &mut self,
         origin: Origin,
+        operation: KeyRequest,
+        timeout: Duration,
+        env: &mut ReplicationEnv<'_>,
+    ) {
+        self.admit(origin, operation, timeout, env);
+        self.settle(env);
+    }
+
+    fn admit(
+        &mut self,
+        origin: Origin,
         mut operation: KeyRequest,
         timeout: Duration,
         env: &mut ReplicationEnv<'_>,
@@ -157,7 +185,8 @@ impl Coordinator {
         if let Err(problem) = check_arrival(key, deadline, env) {
             return env.answer(origin, refusal_of(&operation, problem));
         }
-        if let (Origin::Client { .. }, Some(write)) = (origin, write)
+        let timed = write.filter(|write| !write.mutation.is_release());
+        if let (Origin::Client { .. }, Some(write)) = (origin, timed)
             && let Err(problem) = time::check_write(write, &mut env.node)
         {
             return env.answer(origin, Answer::Refused(problem));
@@ -168,8 +197,8 @@ impl Coordinator {
         {
             return env.answer(origin, refusal_of(&operation, problem));
         }
-        if let Some(write) = write.filter(|write| !write.mutation.is_increment())
-            && let Err(problem) = time::check_not_ahead(write.operation, &env.node)
+        if let Some(write) = timed.filter(|write| !write.mutation.is_increment())
+            && let Err(problem) = time::check_not_ahead(write.marked_as(), &env.node)
         {
             return env.answer(origin, refusal_of(&operation, problem));
         }
@@ -178,7 +207,6 @@ impl Coordinator {
             return env.answer(origin, refusal_of(&operation, problem));
         }
         let view = env.node.slots.of_key(key);
-        let slot = view.slot;
         if let Err(problem) = check_level(operation.level(), &view) {
             return env.answer(origin, refusal_of(&operation, problem));
         }
@@ -195,10 +223,26 @@ impl Coordinator {
         if let (Origin::Client { .. }, KeyRequest::Write(write)) = (origin, &mut operation) {
             time::assume_estimate(write, &env.node);
         }
-        let request = self.next_request();
+        let holds = operation.as_write().map(|write| self.holds.covering(write)).unwrap_or_default();
+        self.route(Arrival { origin, arrived, deadline, work }, operation, holds, env);
+    }
+
+    /// Forwards or coordinates an admitted request. A write that this node coordinates first waits for `holds`.
+    fn route(
+        &mut self,
+        arrival: Arrival,
+        operation: KeyRequest,
+        holds: Vec<u64>,
+        env: &mut ReplicationEnv<'_>,
+    ) {
+        let Arrival { origin, arrived, deadline, work } = arrival;
+        let (request, slot) = (self.next_request(), Slot::of_key(operation.key()));
         let mut turn = None;
         let operation = match (dispatch(&operation, origin, env), operation) {
             (Dispatch::Refuse(answer), _) => return env.answer(origin, *answer),
+            (Dispatch::Coordinate, KeyRequest::Write(write)) if !holds.is_empty() => {
+                return self.holds.delay((arrival, write), holds, deadline);
+            }
             (Dispatch::Forward, operation) => {
                 boxed(Forward::start(request, origin, operation, arrived..deadline, env))
             }
@@ -217,9 +261,10 @@ impl Coordinator {
                     }
                 }
             }
-            (Dispatch::Coordinate, KeyRequest::Read(read)) => {
-                boxed(Get::start(Query { request, origin, arrived, deadline, read }, env))
-            }
+            (Dispatch::Coordinate, KeyRequest::Read(read)) => boxed(Get::start(
+                Query { request, origin, arrived, deadline, read, committed: GcEpoch::default() },
+                env,
+            )),
             (Dispatch::Coordinate, KeyRequest::Explain { key }) => {
                 boxed(Explain::start(request, origin, key, deadline, env))
             }
@@ -227,6 +272,9 @@ impl Coordinator {
         self.run(request, operation, Some(slot), turn.clone().map(|(key, _)| key), work, env);
         if let Some((key, write)) = turn {
             self.claim_reservation(&key, request, write, env);
+            if let Some(step) = self.let_pass(&key, env) {
+                self.deliver(step, Event::Turn { state: None }, env);
+            }
         }
     }
 
@@ -242,7 +290,7 @@ impl Coordinator {
             && self.running.get(&first).is_some_and(|first| first.operation.is_reserved_for(write))
         {
             self.turns.promote(key, request);
-            self.handle(first, Event::Claimed, env);
+            self.deliver(first, Event::Claimed, env);
         }
     }
 
@@ -284,12 +332,12 @@ impl Coordinator {
 
     /// Urgent writes, whose `work` is zero, bypass [`Admission`], but `requests_max` applies to them too.
     fn check_load(&mut self, work: u64, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
-        if self.running.len() < env.config.requests_max
+        if self.len() < env.config.requests_max
             && (work == 0 || self.admission.has_room(env.node.now.monotonic, env.config.resend_after))
         {
             return Ok(());
         }
-        let message = format!("{} requests are already in flight; try again in a moment", self.running.len());
+        let message = format!("{} requests are already in flight; try again in a moment", self.len());
         Err(Problem::new(Code::Overloaded, message))
     }
 
@@ -342,6 +390,11 @@ impl Coordinator {
         } else if let Event::Forwarded { from, answer } = &event {
             env.reads.latencies.on_forwarded(*from, request, answer, env.node.now.monotonic);
         }
+        self.deliver(request, event, env);
+        self.settle(env);
+    }
+
+    fn deliver(&mut self, request: RequestId, event: Event, env: &mut ReplicationEnv<'_>) {
         let mut next = self.hand_over(request, event, env);
         while let Some((request, state)) = next {
             next = self.hand_over(request, Event::Turn { state }, env);
@@ -362,8 +415,12 @@ impl Coordinator {
         }
         let progress = running.handle(event, env);
         if let Progress::Restart = progress {
-            self.restart(request, |fresh| Event::Restarted { fresh }, env);
-            return None;
+            let turn = running.turn.clone();
+            let next = match self.restart(request, |fresh| Event::Restarted { fresh }, env) {
+                Some((key, ended)) => self.turns.leave(&key, ended),
+                None => self.let_pass(&turn?, env),
+            };
+            return Some((next?, None));
         }
         if let Progress::Done = progress {
             self.due.remove(&(running.due, request));
@@ -388,6 +445,7 @@ impl Coordinator {
         for request in late {
             self.handle(request, Event::Deadline, env);
         }
+        self.release_holds(env);
     }
 
     /// Restarts every operation whose slot digest has changed. Acknowledgements from before and after the
@@ -405,9 +463,10 @@ impl Coordinator {
         let turns = BTreeSet::from_iter(affected.into_iter().filter_map(restart));
         for (key, ended) in turns {
             if let Some(next) = self.turns.leave(&key, ended) {
-                self.handle(next, Event::Turn { state: None }, env);
+                self.deliver(next, Event::Turn { state: None }, env);
             }
         }
+        self.settle(env);
     }
 
     /// Offers an operation a fresh request id. Returns its place in a key's queue, if it no longer needs that.
@@ -451,13 +510,13 @@ impl Coordinator {
     /// When to call [`tick`](Coordinator::tick).
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
-        self.due.first().map_or(Moment::NEVER, |(due, _)| *due)
+        self.due.first().map_or(Moment::NEVER, |(due, _)| *due).min(self.transactions_due)
     }
 
     /// The number of running operations.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.running.len()
+        self.running.len() + self.holds.delayed()
     }
 
     /// The request id of the newest operation.
@@ -469,7 +528,7 @@ impl Coordinator {
     /// Whether no operation is running.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.running.is_empty()
+        self.len() == 0
     }
 }
 

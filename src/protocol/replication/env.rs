@@ -13,6 +13,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::gc::GcWait;
 use starling_core::wire::peer::{PeerMessage, Purpose};
+use starling_core::wire::transaction::Stepped;
 
 use super::quorum::Quorum;
 use super::state::{ReadState, WriteState};
@@ -39,6 +40,8 @@ pub enum Origin {
     Peer { node: NodeId, request: RequestId },
     /// This node itself, which needs no response.
     Local,
+    /// This node's [settler](super::transactions::settler), with its request number.
+    Settler(u64),
 }
 
 /// The node state that an operation borrows while handling one input.
@@ -90,6 +93,11 @@ impl ReplicationEnv<'_> {
         }
     }
 
+    /// Reports a register's state that a request has found, so that this node ends its transaction if the client does not.
+    pub(super) fn observe_lock(&mut self, key: &Bytes, record: &Record) {
+        self.writes.settler.observe(key, record, self.node.now.monotonic);
+    }
+
     /// When to check again on replicas that have just become unreachable. Until then they may come back, or
     /// reply to messages already sent.
     #[must_use]
@@ -110,9 +118,15 @@ impl ReplicationEnv<'_> {
     }
 
     /// Sends the response to a request.
-    pub fn answer(&mut self, origin: Origin, answer: Answer) {
+    pub fn answer(&mut self, origin: Origin, mut answer: Answer) {
         match origin {
-            Origin::Client { session, id } => self.node.out.push(Output::Respond { session, id, answer }),
+            Origin::Client { session, id } => {
+                if let Answer::Stepped(Stepped::Released { decision: Some(secondaries) }) = &mut answer {
+                    secondaries.clear();
+                }
+                self.node.out.push(Output::Respond { session, id, answer });
+            }
+            Origin::Settler(request) => self.writes.settler.on_answer(request, answer),
             Origin::Peer { node, request } => {
                 let progress = self.node.log_progress;
                 self.node.send(node, PeerMessage::Forwarded { request, progress, answer });

@@ -13,10 +13,10 @@
 use starling_core::causality::Record;
 use starling_core::id::NodeId;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{Level, Problem};
+use starling_core::wire::client::{Level, Problem, ReadMode};
 
 use super::env::{Origin, ReplicationEnv};
-use super::operation::{Event, Operation, Progress, Successor, UnchosenState};
+use super::operation::{Event, Operation, PendingState, Progress, Successor};
 use super::quorum::{Quorum, QuorumStatus};
 use super::reads::quorum_read::{MergedReplies, QuorumRead};
 use super::reads::repair::repair;
@@ -95,10 +95,11 @@ impl Get {
         merged: MergedReplies,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<Progress, Problem> {
-        let MergedReplies { record, from: replies, stale, epoch } = merged;
+        let MergedReplies { record, from: replies, stale, epoch, committed } = merged;
+        self.query.committed = committed;
         let Some(record) = record else { return self.answer(None, replies, env) };
         let query = &self.query;
-        let holders = || {
+        let holders = |env: &ReplicationEnv<'_>| {
             let mut majority = Quorum::of_writes(&env.node.slots.of_key(&query.read.key), Level::Majority);
             replies
                 .iter()
@@ -108,18 +109,22 @@ impl Get {
         };
         let is_atomic = query.is_atomic(env);
         planted!(ReadsSkipWriteBack => let is_atomic = query.read.atomic == Some(true));
-        if record.is_register() && query.is_of_majority(env) && !query.read.context_only {
+        if record.is_register() && query.is_of_majority(env) && query.read.mode != ReadMode::Context {
+            env.observe_lock(&query.read.key, &record);
+            if query.finds_busy(&record) {
+                return self.answer(Some(&record), replies, env);
+            }
             // Paxos has chosen a state if a majority holds it, and none of those replicas has a higher promise or
             // an increment that the state is missing.
-            let is_chosen = record.is_complete() && holders().status() == QuorumStatus::Reached;
+            let is_chosen = record.is_complete() && holders(env).status() == QuorumStatus::Reached;
             planted!(UnsettledStatesShown => let is_chosen = true);
-            if !is_chosen {
-                let state = UnchosenState { query: query.clone(), record, epoch, replies };
+            if !is_chosen || record.is_locked() {
+                let state = PendingState { query: query.clone(), record, epoch, replies, is_chosen };
                 return Ok(Progress::Replaced(Successor::RegisterRead(Box::new(state))));
             }
         } else if is_atomic
             && !record.is_register()
-            && let holders = holders()
+            && let holders = holders(env)
             && holders.status() != QuorumStatus::Reached
         {
             self.state = State::WritingBack(WriteBack::start(query, (record, epoch), replies, holders, env));

@@ -74,7 +74,8 @@ pub enum Event {
         /// The register state that the last of them saw, if any.
         state: Option<ChosenState>,
     },
-    /// The write that a [reservation](super::registers::reservation) was waiting for has arrived.
+    /// Another write takes the key's turn: the one that a [reservation](super::registers::reservation) was waiting for,
+    /// or one that passes a write which waits for a lock.
     Claimed,
     /// A member became reachable or unreachable.
     MembersChanged,
@@ -104,18 +105,19 @@ pub(crate) enum Successor {
     Started(Box<dyn Operation>),
     /// The key of a plain write has turned out to be a register.
     RegisterWrite(Box<Attempt>),
-    RegisterRead(Box<UnchosenState>),
+    RegisterRead(Box<PendingState>),
 }
 
-/// The state of a register that a get has read, and that Paxos may not have chosen.
+/// The state of a register that a get has read, and cannot return yet: it is locked, or Paxos may not have chosen it.
 #[derive(Debug)]
-pub(crate) struct UnchosenState {
+pub(crate) struct PendingState {
     pub(super) query: Query,
     pub(super) record: Record,
     /// The GC epoch at which the record was read.
     pub(super) epoch: GcEpoch,
     /// The replicas that replied to the read.
     pub(super) replies: Vec<NodeId>,
+    pub(super) is_chosen: bool,
 }
 
 impl Progress {
@@ -167,6 +169,16 @@ pub(crate) trait Operation: Debug + Send {
 
     /// Whether this operation needs its place in the key's [queue](super::registers::turns).
     fn takes_turns(&self) -> bool {
+        false
+    }
+
+    /// Whether this write has its turn, but waits for a transaction to end.
+    fn is_parked(&self) -> bool {
+        false
+    }
+
+    /// Whether this write never waits for a transaction, and so passes those that do.
+    fn passes_parked(&self) -> bool {
         false
     }
 

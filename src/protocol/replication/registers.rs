@@ -6,6 +6,7 @@
 //! | `turns`, `reservation` | queue the writes to one key |
 //! | `precheck` | refuses a write without a ballot, where it can |
 //! | `cas` | proposes, decides and answers |
+//! | `steps` | the same stages for a transaction's locks, commit and releases |
 //! | `proposer`, `fast_ballot`, `rereads` | Paxos |
 //! | `stage` | the input and the results of all stages |
 
@@ -17,5 +18,6 @@ mod proposer;
 mod rereads;
 pub(super) mod reservation;
 mod stage;
+mod steps;
 pub(super) mod turns;
 pub(super) mod write;

@@ -64,6 +64,7 @@ pub(super) fn on_replicated(
         Ok(record) => record,
         Err(refusal) => return env.node.refuse(from, request, reason_for(refusal)),
     };
+    env.writes.settler.forget_if_gone(&key, &record);
     // Request id 0 is used by read repair, which needs no acknowledgement.
     if request == RequestId::default() {
         return;

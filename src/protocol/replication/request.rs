@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 use starling_core::causality::Record;
-use starling_core::id::{NodeId, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotView;
-use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Outcome, Problem, Read, Write};
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{
+    Answer, Code, KeyRequest, Level, Outcome, Problem, Read, ReadAnswer, ReadMode, Write,
+};
 
-use super::answer::{context_of, shown, unavailable, uncommitted};
+use super::answer::{context_of, peeked_revision, shown_at, unavailable, uncommitted};
 use super::env::{Origin, ReplicationEnv};
 use super::time;
 
@@ -90,6 +92,8 @@ pub(crate) struct Query {
     pub(super) arrived: Moment,
     pub(super) deadline: Moment,
     pub(super) read: Read,
+    /// The newest GC round that the replicas have completed, once they have replied.
+    pub(super) committed: GcEpoch,
 }
 
 impl Query {
@@ -100,14 +104,36 @@ impl Query {
         replies: Vec<NodeId>,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<(), Problem> {
-        let answer = if self.read.context_only {
-            context_of(record, &self.read.key, replies, env)
+        self.answer_as_of(env.node.node_time(), record, replies, env)
+    }
+
+    /// Responds with the values that `record` had at this node time.
+    pub(super) fn answer_as_of(
+        &self,
+        time: WallTime,
+        record: Option<&Record>,
+        replies: Vec<NodeId>,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<(), Problem> {
+        let Read { key, mode, .. } = &self.read;
+        let answer = if *mode == ReadMode::Context {
+            Answer::Read(context_of(record, key, replies, env))
+        } else if record.is_some_and(|record| self.finds_busy(record)) {
+            Answer::Busy
         } else {
             record.map_or(Ok(()), |record| time::check_expiry(record, &env.node))?;
-            shown(record, &self.read.key, replies, env)
+            let revision = (*mode == ReadMode::Peek).then(|| peeked_revision(record, self.committed, env));
+            Answer::Read(ReadAnswer { revision, ..shown_at(time, record, key, replies, env) })
         };
-        env.answer(self.origin, Answer::Read(answer));
+        env.answer(self.origin, answer);
         Ok(())
+    }
+
+    /// Whether this is a peek that would have to wait for a lock or a ballot.
+    pub(super) fn finds_busy(&self, record: &Record) -> bool {
+        self.read.mode == ReadMode::Peek
+            && record.is_register()
+            && (record.is_locked() || !record.is_complete())
     }
 
     pub(super) fn fail(&self, problem: Problem, env: &mut ReplicationEnv<'_>) {

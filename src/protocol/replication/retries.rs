@@ -6,7 +6,7 @@
 pub(super) mod pins;
 pub(super) mod receiver;
 
-use starling_core::causality::OPERATION_LIFETIME;
+use starling_core::causality::{OPERATION_LIFETIME, Step};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Code, Outcome, Problem, Write};
 
@@ -17,6 +17,10 @@ use super::request::Failure;
 /// twice. Records remember operations for 60 s, and tombstone GC may have removed the whole record.
 pub(super) fn check_operation_is_remembered(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Failure> {
     planted!(AttemptsAfterGc => return Ok(()));
+    // Locks and releases do not depend on marks.
+    if matches!(write.mutation.as_step(), Some(Step::Lock { .. } | Step::Release { .. })) {
+        return Ok(());
+    }
     let (started, time) = (write.operation.started, env.node.time());
     let is_expired = time.is_known() && time.now > started.plus(OPERATION_LIFETIME);
     let epochs = env.node.slots.gc_epochs;

@@ -19,6 +19,7 @@ use self::increments::RecentIncrements;
 use self::insert_acks::PendingAcks;
 use self::keyed_reads::KeyedReads;
 use self::latency::PeerLatencies;
+use super::transactions::settler::Settler;
 use crate::disk_tracker::PendingDirectRead;
 
 /// The state that all writes on a node share.
@@ -36,6 +37,8 @@ pub struct WriteState {
     pub keyed_reads: KeyedReads,
     /// Bulk insert acknowledgements that are waiting for the local disk.
     pub insert_acks: PendingAcks,
+    /// The locks that this node has seen.
+    pub settler: Settler,
 }
 
 impl WriteState {
@@ -49,6 +52,7 @@ impl WriteState {
             increments: RecentIncrements::new(now),
             keyed_reads: KeyedReads::new(now.monotonic),
             insert_acks: PendingAcks::default(),
+            settler: Settler::default(),
         }
     }
 }
@@ -73,6 +77,7 @@ pub struct Vector {
     pub request: (SessionId, u64),
     pub wants_values: bool,
     pub atomic: bool,
+    pub peeks: bool,
     /// The disk's result for each key. A key counts as declined until then.
     pub found: Vec<Result<(PendingDirectRead, HashedRecord), Skipped>>,
     /// The number of keys that are waiting for the disk.

@@ -43,6 +43,7 @@ impl Operation {
                 Mutation::PutIf { .. }
                 | Mutation::DeleteIf { .. }
                 | Mutation::Fetch
+                | Mutation::Step(_)
                 | Mutation::Replace(_) => Operation::Conditional,
             },
             Request::Range(RangeRequest::ListKeys(_)) => Operation::List,

@@ -110,7 +110,7 @@ impl Reads {
             request: None,
             write_backs: Vec::new(),
             own_record: None,
-            is_unclear: read.context_only,
+            is_unclear: read.mode == starling_core::wire::client::ReadMode::Context,
             replies: Replies::new(read.r.of(replicas)),
         });
     }

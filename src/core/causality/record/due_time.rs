@@ -20,6 +20,10 @@ impl Record {
         if self.has_late_increments() || self.has_long_context(WallTime(u64::MAX)) {
             return Some(WallTime::default());
         }
+        // GC's scan finds the locks that no request touches.
+        if let Some(lock) = self.lock() {
+            return Some(lock.dot.at.millis());
+        }
         let removal = self.gone_from().map(|_| self.idle_from());
         removal.into_iter().chain(self.spare_pins_from()).min()
     }

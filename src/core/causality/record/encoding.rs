@@ -1,7 +1,7 @@
 //! The canonical encoding of records.
 //!
-//! A sibling is encoded as its dot, a tag byte and its value. A register's ballots, its void sums, its late increments
-//! and the retained marks are encoded as pseudo-siblings at the start of the list, in that order. A record that has
+//! A sibling is encoded as its dot, a tag byte and its value. A register's ballots, its lock, its void sums, its late
+//! increments and the retained marks are encoded as pseudo-siblings at the start of the list, in that order. A record that has
 //! none of these, and no expiry, counter or map, has exactly the encoding of format 1.
 
 use std::fmt;
@@ -17,10 +17,10 @@ use super::expiry::Expiry;
 use super::late_increments::{Counting, LateIncrements};
 use super::register::{Register, ballot_of, dot_of};
 use super::retained::RetainedMarks;
-use super::{FieldTag, Parts, Record, Sibling, SiblingSet};
+use super::{FieldTag, Lock, Parts, Record, Sibling, SiblingSet};
 use crate::causality::short_list::ShortList;
 use crate::causality::{Dot, OperationId, OperationMark, Operations, VersionVector};
-use crate::codec::SharedBytes;
+use crate::codec::{self, SharedBytes};
 use crate::id::{Actor, GcEpoch};
 use crate::time::{Timestamp, WallTime};
 
@@ -54,7 +54,7 @@ impl Record {
 }
 
 impl Parts {
-    /// The encoded size of the void sums, the late increments and the retained marks.
+    /// The encoded size of the lock, the void sums, the late increments and the retained marks.
     fn lists_len(&self) -> u64 {
         let RetainedMarks { live, pins, .. } = &self.retained;
         let retained = 17 + (8 + self.siblings.live.len() + 16 * live.len()) + (8 + 32 * pins.len()) + 8;
@@ -64,7 +64,8 @@ impl Parts {
         };
         let retained = if self.retained.is_empty() { 0 } else { retained };
         let void_sums = self.void_sums.as_ref().map_or(0, |void| 17 + 8 + 16 * void.len());
-        (void_sums + self.late.as_deref().map_or(0, late) + retained) as u64
+        let lock = self.lock.as_ref().map_or(0, |lock| 17 + codec::encoded_len(lock));
+        (lock + void_sums + self.late.as_deref().map_or(0, late) + retained) as u64
     }
 }
 
@@ -91,13 +92,16 @@ const LATE_INCREMENTS: u8 = 7;
 /// time before which pins are released.
 const RETAINED_MARKS: u8 = 8;
 
+/// The tag of a transaction's lock or decision.
+const LOCK: u8 = 9;
+
 /// The tag of a closed register's void sums, a version vector.
 const VOID_SUMS: u8 = 10;
 
 /// The tag of an expiring value that may be a lease by its form, but is data.
 const NOT_A_LEASE: u8 = 11;
 
-/// Precedes the tags 7, 8 and 10.
+/// Precedes the tags 7 to 10.
 const NO_DOT: Dot = Dot { actor: Actor(0), at: Timestamp(0) };
 
 /// Serialises the siblings of a record that does not have format 1.
@@ -105,12 +109,16 @@ struct EncodedSiblings<'a>(&'a Parts);
 
 impl Serialize for EncodedSiblings<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Parts { siblings, fields, register, void_sums, late, retained, .. } = self.0;
-        let has_parts = [register.is_some(), void_sums.is_some(), late.is_some(), !retained.is_empty()];
+        let Parts { siblings, fields, register, lock, void_sums, late, retained, .. } = self.0;
+        let has_parts =
+            [register.is_some(), lock.is_some(), void_sums.is_some(), late.is_some(), !retained.is_empty()];
         let elements = siblings.live.len() + has_parts.map(usize::from).iter().sum::<usize>();
         let mut list = serializer.serialize_seq(Some(elements))?;
         if let Some(Register { promised, accepted, closed }) = register {
             list.serialize_element(&(dot_of(*promised), REGISTER, accepted.map(dot_of), closed.map(dot_of)))?;
+        }
+        if let Some(lock) = lock {
+            list.serialize_element(&(NO_DOT, LOCK, lock))?;
         }
         if let Some(void_sums) = void_sums {
             list.serialize_element(&(NO_DOT, VOID_SUMS, void_sums))?;
@@ -195,6 +203,7 @@ pub(super) struct DecodedParts {
 enum Element {
     Sibling(DecodedSibling),
     Register(Register),
+    Lock(Box<Lock>),
     VoidSums(Box<VersionVector>),
     LateIncrements(Box<LateIncrements>),
     /// `live` is still empty, and the list has an element for each sibling.
@@ -206,10 +215,11 @@ impl Element {
     fn rank(&self) -> u8 {
         match self {
             Element::Register(_) => 0,
-            Element::VoidSums(_) => 1,
-            Element::LateIncrements(_) => 2,
-            Element::RetainedMarks(_) => 3,
-            Element::Sibling(_) => 4,
+            Element::Lock(_) => 1,
+            Element::VoidSums(_) => 2,
+            Element::LateIncrements(_) => 3,
+            Element::RetainedMarks(_) => 4,
+            Element::Sibling(_) => 5,
         }
     }
 }
@@ -236,6 +246,7 @@ impl TryFrom<DecodedParts> for Record {
         for element in elements.drain(..) {
             match element {
                 Element::Register(register) => parts.register = Some(register),
+                Element::Lock(lock) => parts.lock = Some(lock),
                 Element::VoidSums(void_sums) => parts.void_sums = Some(void_sums),
                 Element::LateIncrements(late) => parts.late = Some(late),
                 Element::RetainedMarks(both) => {
@@ -258,10 +269,10 @@ impl TryFrom<DecodedParts> for Record {
         }
         let is_closed = parts.register.is_some_and(|register| register.closed.is_some());
         is_canonical &= parts.void_sums.as_ref().is_none_or(|void| is_closed && !void.is_empty());
+        let is_state = parts.register.is_some_and(|register| register.accepted.is_some());
+        is_canonical &= is_state || parts.lock.is_none();
         is_canonical &= parts.late.as_ref().is_none_or(|late| {
-            parts.register.is_some_and(|register| register.accepted.is_some())
-                && late.sums.is_sorted_by(|a, b| a.0 < b.0)
-                && **late != LateIncrements::default()
+            is_state && late.sums.is_sorted_by(|a, b| a.0 < b.0) && **late != LateIncrements::default()
         });
         let SiblingSet { context, live } = &parts.siblings;
         let sorted = live.windows(2).all(|pair| pair[0].dot < pair[1].dot);
@@ -321,6 +332,9 @@ impl<'de> Visitor<'de> for ElementVisitor {
             let (promised, accepted) = (ballot_of(dot), accepted.map(ballot_of));
             let closed = closed.map(ballot_of);
             return Ok(Element::Register(Register { promised, accepted, closed }));
+        }
+        if kind == LOCK && dot == NO_DOT {
+            return Ok(Element::Lock(fields.next_element()?.ok_or_else(cut_off)?));
         }
         if kind == VOID_SUMS && dot == NO_DOT {
             return Ok(Element::VoidSums(fields.next_element()?.ok_or_else(cut_off)?));

@@ -45,14 +45,15 @@ impl Record {
     }
 
     /// The node time at which the last value expires, or zero for a tombstone. Returns `None` if any value
-    /// never expires.
+    /// never expires, and under a lock or decision.
     #[must_use]
     pub fn gone_from(&self) -> Option<WallTime> {
         let Parts { siblings, expiries, .. } = &*self.parts;
         let values = siblings.iter().filter(|sibling| sibling.value.is_some()).count();
         planted!(CollectedWithExpiredSibling if self.has_expiry() => let values = expiries.len());
         let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
-        (!self.is_empty() && !self.has_late_increments() && values == expiries.len()).then_some(last)
+        let is_final = !self.has_late_increments() && self.lock().is_none();
+        (!self.is_empty() && is_final && values == expiries.len()).then_some(last)
     }
 
     /// When `value` expires, in node time. Returns `None` if any sibling with this value never expires.

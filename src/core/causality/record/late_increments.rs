@@ -61,10 +61,11 @@ impl LateIncrements {
 }
 
 impl Record {
-    /// Whether the key is a register whose value lacks some plain increments. The next ballot adds them.
+    /// Whether the key is a register whose value lacks some plain increments. The next ballot adds them. Under a lock
+    /// they wait, because the transaction's write would replace the value that they were added to.
     #[must_use]
     pub fn has_late_increments(&self) -> bool {
-        self.parts.late.as_ref().is_some_and(|late| late.missing() != 0)
+        self.parts.late.as_ref().is_some_and(|late| late.missing() != 0) && !self.is_locked()
     }
 }
 
@@ -132,14 +133,20 @@ impl Parts {
         self.put_numbers(&numbers, missing, ballot);
     }
 
-    /// Ends the counting after an overwrite or delete, or if there is a value that is not a number.
-    pub(super) fn stop_counting_if(&mut self, is_replaced: bool, now: WallTime) {
+    /// Ends the counting if there is a value that is not a number.
+    pub(super) fn stop_counting_unless_numeric(&mut self, now: WallTime) {
         let mut values = self.siblings.iter().filter(|sibling| sibling.value.is_some());
         let has_other_value = values.any(|sibling| {
             self.expiry_of(sibling.dot).is_none_or(|at| at > now)
                 && number_put(sibling, &self.fields).is_none()
         });
-        if let Some(late) = self.late.as_mut().filter(|_| is_replaced || has_other_value) {
+        if has_other_value {
+            self.stop_counting();
+        }
+    }
+
+    pub(super) fn stop_counting(&mut self) {
+        if let Some(late) = &mut self.late {
             late.counting = None;
             self.late.take_if(|late| late.sums.is_empty());
         }

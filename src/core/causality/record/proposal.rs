@@ -1,6 +1,6 @@
 //! The requests that a Paxos ballot can carry out on a register.
 
-use super::{ConditionalWrite, Record};
+use super::{Basis, ConditionalWrite, ProposedStep, Record, Step};
 use crate::causality::OperationId;
 use crate::time::WallTime;
 
@@ -10,6 +10,8 @@ pub enum Proposal {
     Write(ConditionalWrite),
     /// Changes nothing, and reads the state for an atomic update.
     Fetch(OperationId),
+    /// Part of a transaction.
+    Step(Box<ProposedStep>),
 }
 
 impl From<ConditionalWrite> for Proposal {
@@ -20,10 +22,18 @@ impl From<ConditionalWrite> for Proposal {
 
 impl Proposal {
     #[must_use]
-    pub fn operation(&self) -> OperationId {
+    pub fn step(&self) -> Option<&Step> {
+        if let Proposal::Step(proposed) = self { Some(&proposed.step) } else { None }
+    }
+
+    /// When the operation started, according to its client. No node checks that for a release.
+    #[must_use]
+    pub fn started(&self) -> WallTime {
         match self {
-            Proposal::Write(write) => write.operation,
-            Proposal::Fetch(operation) => *operation,
+            Proposal::Write(write) => write.operation.started,
+            Proposal::Fetch(operation) => operation.started,
+            Proposal::Step(proposed) if matches!(proposed.step, Step::Release { .. }) => WallTime::default(),
+            Proposal::Step(proposed) => proposed.operation.started,
         }
     }
 
@@ -32,6 +42,7 @@ impl Proposal {
     pub fn is_repetition(&self) -> bool {
         match self {
             Proposal::Write(write) => write.is_repetition,
+            Proposal::Step(proposed) => proposed.is_repetition,
             Proposal::Fetch(_) => false,
         }
     }
@@ -41,6 +52,7 @@ impl Proposal {
     pub fn has_value(&self) -> bool {
         match self {
             Proposal::Write(write) => write.value.is_some(),
+            Proposal::Step(proposed) => proposed.step.write().is_some_and(|write| write.value.is_some()),
             Proposal::Fetch(_) => false,
         }
     }
@@ -50,6 +62,7 @@ impl Proposal {
     pub fn has_ttl(&self) -> bool {
         match self {
             Proposal::Write(write) => write.expires.is_some(),
+            Proposal::Step(proposed) => proposed.step.write().is_some_and(|write| write.expires.is_some()),
             Proposal::Fetch(_) => false,
         }
     }
@@ -59,6 +72,9 @@ impl Proposal {
     pub fn depends_on_values(&self) -> bool {
         match self {
             Proposal::Write(write) => write.guard.depends_on_values(),
+            Proposal::Step(proposed) => {
+                matches!(proposed.step, Step::Lock { basis, .. } if basis != Basis::Unread)
+            }
             Proposal::Fetch(_) => true,
         }
     }
@@ -67,8 +83,23 @@ impl Proposal {
     #[must_use]
     pub fn applies_to(&self, record: &Record, now: WallTime) -> bool {
         match self {
-            Proposal::Write(write) => write.guard.holds(&record.shown_at(now)),
+            Proposal::Write(write) => !record.is_locked() && write.guard.holds(&record.shown_at(now)),
+            Proposal::Step(proposed) => match (&proposed.step, record.lock()) {
+                (step, Some(lock)) => step.concerns(lock),
+                (Step::Lock { basis, .. }, None) => basis.holds(&record.shown_at(now)),
+                (Step::Commit { .. } | Step::Release { .. }, None) => false,
+            },
             Proposal::Fetch(_) => false,
+        }
+    }
+
+    /// Whether another transaction has to end first.
+    #[must_use]
+    pub fn is_blocked_by(&self, record: &Record) -> bool {
+        match self.step() {
+            None => record.is_locked(),
+            Some(step @ Step::Lock { .. }) => record.lock().is_some_and(|lock| !step.concerns(lock)),
+            Some(Step::Commit { .. } | Step::Release { .. }) => false,
         }
     }
 }

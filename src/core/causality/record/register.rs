@@ -114,6 +114,8 @@ pub enum Decision {
     TooEarly,
     /// Nothing was changed, because another write has had the same idempotency key.
     ReusedKey,
+    /// Nothing was changed, because a transaction has locked the key.
+    Locked,
 }
 
 impl Register {
@@ -293,13 +295,12 @@ impl Record {
         }
         let shown = next.shown_at(now);
         let parts = Arc::make_mut(&mut next.parts);
-        let write = proposal.and_then(|proposal| match proposal {
-            Proposal::Write(write) => Some(write),
-            Proposal::Fetch(_) => None,
+        let decision = proposal.and_then(|proposal| match proposal {
+            Proposal::Write(write) => Some(parts.decide(ballot, write, self.is_locked(), &shown, now)),
+            Proposal::Step(step) => Some(parts.take_step(ballot, step, &shown, now)),
+            Proposal::Fetch(_) => self.is_locked().then_some(Decision::Locked),
         });
-        let decision = write.map(|write| parts.decide(ballot, write, &shown, now));
-        let is_done = decision == Some(Decision::Done(dot_of(ballot)));
-        parts.stop_counting_if(is_done && write.is_some_and(|write| write.discards_increments(&shown)), now);
+        parts.stop_counting_unless_numeric(now);
         parts.siblings.context = parts.dots().collect();
         parts.register = Some(Register { promised: ballot, accepted: Some(ballot), closed: self.closed() });
         (next, decision)
@@ -385,49 +386,82 @@ impl Parts {
         &mut self,
         ballot: Ballot,
         write: &ConditionalWrite,
+        is_locked: bool,
         shown: &Record,
         now: WallTime,
     ) -> Decision {
-        let earlier_attempt = self.operations.find(write.operation);
-        planted!(ConditionalWritesRepeated => let earlier_attempt = None);
-        if let Some(dot) = earlier_attempt {
-            return if dot.at == Timestamp::default() { Decision::Refused } else { Decision::Done(dot) };
-        }
-        if write.is_keyed && shown.has_other_request_of(write.operation) {
-            return Decision::ReusedKey;
-        }
-        // A session keeps only its latest mark, which also fences off late attempts of its earlier operations.
         let has_session = matches!(write.guard, Guard::Atomic(_)) && !write.is_keyed;
-        let latest = has_session.then(|| self.operations.of_session(write.operation)).flatten();
-        if latest > Some(write.operation) || self.operations.may_have_forgotten(write.operation) {
-            return Decision::Forgotten;
+        match self.earlier_decision(write.operation, write.is_keyed, has_session, shown) {
+            // A refusal shows the value, which the transaction may have replaced.
+            None | Some(Decision::Refused) if is_locked => return Decision::Locked,
+            Some(decision) => return decision,
+            None => {}
         }
-        if write.is_repetition && latest.is_none() && self.operations.is_too_early(write.operation, now) {
+        let needs_room = !has_session || self.operations.of_session(write.operation).is_none();
+        if write.is_repetition && needs_room && self.operations.is_too_early(write.operation, now) {
             return Decision::TooEarly;
         }
         let dot = dot_of(ballot);
         // A map can become a register in a race. Only an overwrite may then replace it with a value.
         let flattens_map = shown.is_map() && write.value.is_some() && write.guard.depends_on_values();
-        let is_done = write.guard.holds(shown) && !flattens_map;
-        if is_done {
-            let is_lease = self.stores_lease(write, shown);
-            self.siblings.live = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
-            self.expiries = write.expires.map(|at| Expiry { dot, at, is_lease }).into_iter().collect();
-            self.fields.clear();
+        if write.guard.holds(shown) && !flattens_map {
+            self.store(ballot, write, shown);
+            self.leave_mark(write.operation, dot, has_session);
+            return Decision::Done(dot);
         }
         // A refused update with an idempotency key leaves no mark, because it runs again under the same id.
         // Whichever attempt is applied first leaves the mark that stops all the others.
         let runs_again = matches!(write.guard, Guard::Atomic(expected) if expected.is_repeatable());
-        if is_done || (write.is_repetition && !runs_again) {
-            let at = if is_done { dot.at } else { Timestamp::default() };
-            let mark = OperationMark { operation: write.operation, dot: Dot { at, ..dot } };
-            if let Some(latest) = latest {
-                self.operations.remove(latest);
-            }
-            self.operations.insert(mark);
-            self.operations.prune();
+        if write.is_repetition && !runs_again {
+            self.leave_mark(write.operation, Dot { at: Timestamp::default(), ..dot }, has_session);
         }
-        if is_done { Decision::Done(dot) } else { Decision::Refused }
+        Decision::Refused
+    }
+
+    /// The decision that the marks imply for this operation, if any.
+    pub(super) fn earlier_decision(
+        &self,
+        operation: OperationId,
+        is_keyed: bool,
+        has_session: bool,
+        shown: &Record,
+    ) -> Option<Decision> {
+        let earlier_attempt = self.operations.find(operation);
+        planted!(ConditionalWritesRepeated => let earlier_attempt = None::<Dot>);
+        if let Some(dot) = earlier_attempt {
+            return Some(if dot.at == Timestamp::default() {
+                Decision::Refused
+            } else {
+                Decision::Done(dot)
+            });
+        }
+        if is_keyed && shown.has_other_request_of(operation) {
+            return Some(Decision::ReusedKey);
+        }
+        // A session keeps only its latest mark, which also fences off late attempts of its earlier operations.
+        let is_fenced = has_session && self.operations.of_session(operation) > Some(operation);
+        (is_fenced || self.operations.may_have_forgotten(operation)).then_some(Decision::Forgotten)
+    }
+
+    /// Replaces all values with the write's.
+    pub(super) fn store(&mut self, ballot: Ballot, write: &ConditionalWrite, shown: &Record) {
+        let (dot, is_lease) = (dot_of(ballot), self.stores_lease(write, shown));
+        self.siblings.live = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
+        self.expiries = write.expires.map(|at| Expiry { dot, at, is_lease }).into_iter().collect();
+        self.fields.clear();
+        if write.discards_increments(shown) {
+            self.stop_counting();
+        }
+    }
+
+    pub(super) fn leave_mark(&mut self, operation: OperationId, dot: Dot, has_session: bool) {
+        match self.operations.of_session(operation).filter(|_| has_session) {
+            Some(latest) if latest > operation => return,
+            Some(latest) => self.operations.remove(latest),
+            None => {}
+        }
+        self.operations.insert(OperationMark { operation, dot });
+        self.operations.prune();
     }
 
     /// The dots of the siblings and of the remembered operations.

@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::Record;
 use crate::causality::Dot;
 use crate::codec;
+use crate::id::GcEpoch;
 use crate::time::WallTime;
 
 /// Identifies one state of a key. The revision changes with every write, including a delete, and when a value
@@ -22,6 +23,21 @@ impl Revision {
     /// collected, the key counts as changed.
     #[doc(hidden)]
     pub const UNWRITTEN: Revision = Revision(0);
+
+    /// Tells the states without writes apart by the slot's newest GC round. If two reads of a key return the same such
+    /// revision, the key cannot have been written, deleted and collected in between.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_epoch(self, committed: GcEpoch) -> Revision {
+        if self == Revision::UNWRITTEN { Revision(committed.0.into()) } else { self }
+    }
+
+    /// The inverse of [`in_epoch`](Revision::in_epoch).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_any_epoch(self) -> Revision {
+        if u64::try_from(self.0).is_ok() { Revision::UNWRITTEN } else { self }
+    }
 
     /// The revision of a key with these writes, each flagged with whether its value is visible.
     #[doc(hidden)]

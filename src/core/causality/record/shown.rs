@@ -19,7 +19,7 @@ impl Record {
         }
         let mut shown = self.clone();
         let parts = Arc::make_mut(&mut shown.parts);
-        (parts.register, parts.late, parts.void_sums, parts.retained) = Default::default();
+        (parts.register, parts.late, parts.void_sums, parts.retained, parts.lock) = Default::default();
         planted!(SumsExpireWithNumbers => parts.show_sum());
         for Expiry { dot, at, .. } in std::mem::take(&mut parts.expiries) {
             if at <= now

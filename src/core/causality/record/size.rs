@@ -1,6 +1,6 @@
 //! Enforces the size limits on the record that results from a put.
 
-use super::{Record, Refusal, Sibling};
+use super::{Lock, Record, Refusal, Sibling};
 use crate::config::Limits;
 
 /// The dimensions of a record that [`Limits`] restricts.
@@ -56,7 +56,9 @@ impl Record {
         // An increment changes the value of a partial sum and keeps its dot, so compare values as well as
         // dots.
         let is_new = |sibling: &Sibling| sibling.value.is_some() && !before.contains(sibling);
-        let adds_value = self.siblings().iter().any(is_new);
+        let staged = self.lock().and_then(Lock::staged).filter(|staged| staged.value.is_some());
+        let stages_value = staged.is_some() && staged != stored.and_then(Record::lock).and_then(Lock::staged);
+        let adds_value = self.siblings().iter().any(is_new) || stages_value;
         let is_bare_promise = self.is_register() && self.siblings().is_empty();
         !adds_value && !is_bare_promise
     }

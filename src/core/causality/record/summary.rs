@@ -78,7 +78,7 @@ impl Record {
         let ttl = first.at.0.saturating_sub(first.dot.at.millis().0);
         let step = 1 << (ttl / TTL_PARTS).max(1).ilog2();
         let has_only_values = self.siblings().iter().all(|sibling| sibling.value.is_some());
-        let is_certain = !self.has_late_increments() && !self.is_unsettled();
+        let is_certain = !self.has_late_increments() && !self.is_unsettled() && !self.is_locked();
         (has_only_values && is_certain).then_some(WallTime(first.at.0 / step * step))
     }
 }

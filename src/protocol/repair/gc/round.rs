@@ -225,7 +225,7 @@ impl Round {
             let newest = record.operations().newest().unwrap_or_default();
             self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));
             Kind::MarksAhead
-        } else if record.has_late_increments() {
+        } else if record.has_late_increments() || record.lock().is_some() {
             self.repeat_within(self.min_age);
             return self.unsettled.push(key);
         } else if wait == Some(Duration::ZERO) && record.is_register() && !record.is_settled() {

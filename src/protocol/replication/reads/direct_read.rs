@@ -33,7 +33,7 @@ use starling_storage::op::{DiskRequest, HashedRecord};
 use crate::disk_tracker::{DiskPurpose, PendingDirectRead, ReplicaPurpose, ReplicationWaiter};
 use crate::local_node::LocalNode;
 use crate::output::Output;
-use crate::replication::answer::shown;
+use crate::replication::answer::{peeked_revision, shown};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::request::check_key;
 use crate::replication::state::Vector;
@@ -46,7 +46,7 @@ const REPLY_BYTES_MAX: usize = 128 << 10;
 /// Handles a client's direct read by reading the local records. Declines the whole request if the disk is backlogged, or if
 /// this node cannot serve any of the keys' slots. The client then avoids this node for a while.
 pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut ReplicationEnv<'_>) {
-    let DirectRead { keys, wants_values, atomic } = read;
+    let DirectRead { keys, wants_values, atomic, peeks } = read;
     if keys.len() > KEYS_MAX {
         let text = format!("a direct read may have at most {KEYS_MAX} keys");
         let answer = Answer::Refused(Problem::new(Code::BadRequest, text));
@@ -61,7 +61,8 @@ pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut Repli
     }
     let number = env.reads.vectors.last_key_value().map_or(0, |(last, _)| last + 1);
     let found = Vec::from_iter(keys.iter().map(|asked| Err(asked.skipped.unwrap_or(Skipped::Declined))));
-    let mut vector = Vector { request: (session, id), wants_values, atomic, found, waiting: 0, bytes: 0 };
+    let mut vector =
+        Vector { request: (session, id), wants_values, atomic, peeks, found, waiting: 0, bytes: 0 };
     for (place, (DirectKey { key, skipped }, slot)) in keys.into_iter().zip(slots).enumerate() {
         if skipped.is_none()
             && check_key(&key, env.limits.key_bytes_max).is_ok()
@@ -124,7 +125,7 @@ pub fn finish_key(
 
 /// Declines each key whose slot's configuration has changed meanwhile, or whose slot this node can no longer serve.
 fn respond(vector: Vector, env: &mut ReplicationEnv<'_>) {
-    let Vector { request: (session, id), wants_values, atomic, found, .. } = vector;
+    let Vector { request: (session, id), wants_values, atomic, peeks, found, .. } = vector;
     let mut state = |(PendingDirectRead { key, slot, digest, .. }, HashedRecord { hash, record })| {
         let can_show = record
             .as_ref()
@@ -135,7 +136,10 @@ fn respond(vector: Vector, env: &mut ReplicationEnv<'_>) {
         let shown = (wants_values && can_show).then(|| {
             let ReadAnswer { values, deleted, context, expires, others_expire, is_lease, .. } =
                 shown(record.as_ref(), &key, Vec::new(), env);
-            Shown { values, deleted, context, expires, others_expire, is_lease }
+            let revision = peeks.then(|| {
+                peeked_revision(record.as_ref(), env.node.slots.gc_epochs.newest(slot.slot).committed, env)
+            });
+            Shown { values, deleted, context, expires, others_expire, is_lease, revision }
         });
         Some(Held { digest, majority: u8::try_from(majority).unwrap_or(u8::MAX), hash, shown })
     };
@@ -145,9 +149,9 @@ fn respond(vector: Vector, env: &mut ReplicationEnv<'_>) {
     env.node.out.push(Output::Respond { session, id, answer });
 }
 
-/// Whether the record is plain, or a register state that Paxos has chosen if a majority holds it.
+/// Whether the record is plain, or an unlocked register state that Paxos has chosen if a majority holds it.
 fn is_settled(record: &Record) -> bool {
-    !record.is_register() || (record.is_settled() && !record.has_late_increments())
+    !record.is_register() || (record.is_complete() && !record.is_locked())
 }
 
 /// Sends the log position to the slot's other replicas, if it has advanced. Returns false if none is reachable.

@@ -66,6 +66,8 @@ pub(crate) struct MergedReplies {
     pub(crate) stale: Vec<NodeId>,
     /// The lowest GC epoch at which any of the records was read.
     pub(crate) epoch: GcEpoch,
+    /// The newest GC round that any of the replicas has completed.
+    pub(crate) committed: GcEpoch,
 }
 
 impl QuorumRead {
@@ -334,6 +336,7 @@ impl QuorumRead {
 
     /// Merges the replies.
     pub(crate) fn finish(&mut self) -> MergedReplies {
+        let committed = self.replies.committed();
         let Replies(replies) = std::mem::take(&mut self.replies);
         let from = replies.iter().map(|(replica, _)| *replica).collect();
         let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
@@ -341,7 +344,7 @@ impl QuorumRead {
             replies.into_iter().map(|(replica, reply)| (replica, reply.record)).collect();
         // Merge the others into the first record, so that equal replies need no copy.
         let Some(first) = replies.iter().position(|(_, record)| record.is_some()) else {
-            return MergedReplies { record: None, from, stale: Vec::new(), epoch };
+            return MergedReplies { record: None, from, stale: Vec::new(), epoch, committed };
         };
         let (first, mut merged) = replies.swap_remove(first);
         let mut is_first_stale = false;
@@ -352,7 +355,7 @@ impl QuorumRead {
         }
         let others = replies.iter().filter(|(_, record)| *record != merged).map(|(replica, _)| *replica);
         let stale = is_first_stale.then_some(first).into_iter().chain(others).collect();
-        MergedReplies { record: merged, from, stale, epoch }
+        MergedReplies { record: merged, from, stale, epoch, committed }
     }
 
     fn was_asked(&self, replica: NodeId) -> bool {

@@ -20,6 +20,7 @@ use starling_core::wire::client::{Answer, Code, Outcome, Problem, Written};
 
 use super::proposer::{RegisterProposer, Step};
 use super::stage::{Job, Next, StageResult, refusal};
+use super::steps;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::{ChosenState, Event};
 use crate::replication::request::{Failure, not_applied};
@@ -58,6 +59,7 @@ impl Cas {
             Step::Pending => Ok(Next::Wait),
             Step::Failed(problem) => Err(self.failure(problem)),
             Step::Chosen(record, decision) => {
+                env.observe_lock(&job.attempt.write.key, &record);
                 self.answer(ChosenState { record, after: self.proposer.phase_began() }, decision, job, env)
             }
         }
@@ -72,9 +74,15 @@ impl Cas {
     ) -> StageResult {
         let is_repetition = job.proposal.is_repetition();
         match decision {
+            Some(Decision::Locked) => Ok(steps::blocked(job)),
+            Some(decision @ (Decision::Done(_) | Decision::Refused))
+                if let Some(step) = job.proposal.step() =>
+            {
+                steps::answer(step, decision, state, job, env)
+            }
             Some(Decision::Done(dot)) => {
                 let written = self.committed(&state.record, dot, job, env);
-                Ok(Next::Answer(Box::new(Answer::Written(written)), state))
+                Ok(Next::Answer(Box::new(Answer::Written(written)), Some(state)))
             }
             // The replicas have recorded the refusal of a repetition, so it holds for all attempts. The exception is a
             // plain write, which a replica that has missed the register might still store.

@@ -18,6 +18,7 @@ use starling_core::wire::client::{Code, Level, Mutation, Replace};
 
 use super::rereads::{REREADS_MAX, Rereads};
 use super::stage::{Job, Next, StageResult, refusal};
+use super::steps;
 use super::turns::{bypasses_queue, is_busy_elsewhere};
 use crate::local_node::RecordAtEpoch;
 use crate::replication::env::ReplicationEnv;
@@ -39,7 +40,7 @@ pub(super) struct Precheck {
     rereads: Rereads,
     /// How many times a plain value has been sent to stale replicas.
     repairs: u32,
-    /// When the replicas were asked for the state that a refusal would be based on.
+    /// When the first read started. A late reply to it may count towards the quorum of a later one.
     asked: Moment,
 }
 
@@ -114,6 +115,10 @@ impl Precheck {
         if is_busy_elsewhere(&record, job, env) {
             return Ok(Next::Forward);
         }
+        if let Some(step) = job.proposal.step() {
+            env.observe_lock(&job.attempt.write.key, &record);
+            return steps::on_local_read(step, &record, job, env).map_or_else(|| self.read(job, env), Ok);
+        }
         let now = env.node.node_time();
         let has_value = || record.is_settled() && !record.shown_at(now).values().is_empty();
         if (job.is_atomic() || has_value()) && job.proposal.applies_to(&record, now) {
@@ -123,11 +128,8 @@ impl Precheck {
         }
     }
 
-    fn read(&mut self, job: &Job, env: &mut ReplicationEnv<'_>) -> StageResult {
-        // A slow disk may still reply to the local read, and that reply would count towards this quorum.
-        if !matches!(self.state, State::Looking(_)) {
-            self.asked = env.node.now.monotonic;
-        }
+    /// Reads a majority.
+    pub(super) fn read(&mut self, job: &Job, env: &mut ReplicationEnv<'_>) -> StageResult {
         let read = QuorumRead::start(job.attempt.request, &job.attempt.write.key, Level::Majority, env);
         self.state = State::Reading(Box::new(read.map_err(not_applied)?));
         Ok(Next::Wait)
@@ -142,8 +144,15 @@ impl Precheck {
         let MergedReplies { record, stale, epoch, .. } = replies;
         let (record, write) = (record.unwrap_or_default(), &job.attempt.write);
         let propose = Ok(Next::Propose(record.promised()));
+        env.observe_lock(&write.key, &record);
+        if job.proposal.is_blocked_by(&record) {
+            return Ok(steps::blocked(job));
+        }
         if job.proposal.depends_on_values() {
             time::check_expiry(&record, &env.node).map_err(not_applied)?;
+        }
+        if let Some(step) = job.proposal.step() {
+            return steps::on_majority_read(step, &record, stale.is_empty(), job, env);
         }
         let shown = record.shown_at(env.node.node_time());
         if !record.is_register() && !write.mutation.is_conditional() {

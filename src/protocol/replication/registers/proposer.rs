@@ -218,7 +218,7 @@ impl RegisterProposer {
         // increasing.
         let collected = env.node.slots.gc_epochs.newest(Slot::of_key(&self.key)).forgotten;
         // Ballots never fall, so one from a clock that is ahead would delay the register's GC for that long.
-        let client_time = self.write.as_ref().map(|write| write.operation().started).unwrap_or_default();
+        let client_time = self.write.as_ref().map(Proposal::started).unwrap_or_default();
         let time = if env.node.time().is_known() { env.node.node_time() } else { client_time };
         let round = Timestamp::at(time.max(collected)).0;
         planted!(BallotsBeginAnew => let round = 0);

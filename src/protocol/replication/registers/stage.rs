@@ -1,6 +1,6 @@
 //! A write to a register as its stages see it, and the ways in which a stage can end.
 
-use starling_core::causality::{Condition, ConditionalWrite, Guard, Proposal, Record, Refusal};
+use starling_core::causality::{Condition, ConditionalWrite, Guard, Proposal, ProposedStep, Record, Refusal};
 use starling_core::consensus::Ballot;
 use starling_core::wire::client::{Answer, Code, Mutation, Problem, ReadAnswer};
 
@@ -26,8 +26,10 @@ pub(super) enum Next {
     Propose(Option<Ballot>),
     /// The write belongs in another replica's queue.
     Forward,
+    /// Wait for a transaction to end.
+    Park,
     /// Respond, and pass the key's state to the next queued write.
-    Answer(Box<Answer>, ChosenState),
+    Answer(Box<Answer>, Option<ChosenState>),
 }
 
 pub(super) type StageResult = Result<Next, Failure>;
@@ -39,6 +41,12 @@ impl Job {
         let guard = match &write.mutation {
             Mutation::Increment { .. } | Mutation::Map(_) => return None,
             Mutation::Fetch => return Some(Proposal::Fetch(write.operation)),
+            Mutation::Step(step) => {
+                let (operation, is_repetition, is_keyed) =
+                    (write.operation, write.attempt > 1, write.is_keyed);
+                let step = ProposedStep { step: (**step).clone(), operation, is_repetition, is_keyed };
+                return Some(Proposal::Step(Box::new(step)));
+            }
             Mutation::PutIf { condition, .. } | Mutation::DeleteIf { condition } => {
                 Guard::Condition(condition.clone())
             }
@@ -77,9 +85,9 @@ impl Job {
         }
         let answer = match self.proposal {
             Proposal::Fetch(_) => Answer::Read(*found),
-            Proposal::Write(_) => Answer::ConditionFailed { found, is_final },
+            Proposal::Write(_) | Proposal::Step(_) => Answer::ConditionFailed { found, is_final },
         };
-        Ok(Next::Answer(Box::new(answer), state))
+        Ok(Next::Answer(Box::new(answer), Some(state)))
     }
 
     /// The key's state, for a response.

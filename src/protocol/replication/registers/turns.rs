@@ -9,6 +9,7 @@ use starling_core::time::Timestamp;
 use starling_core::wire::client::Replace;
 
 use super::stage::{Job, Next, StageResult};
+use super::steps;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::ChosenState;
 use crate::replication::routing::forward::has_queue_elsewhere;
@@ -18,6 +19,9 @@ use crate::replication::routing::forward::has_queue_elsewhere;
 ///
 /// Each write passes the resulting state to the next, so a write whose condition no longer holds can be
 /// refused without any messages.
+///
+/// A write that finds a lock is *parked* at the head of the queue. Only the steps that never wait for a lock pass it, such
+/// as the release that it is waiting for.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     /// The first write in each queue is running, and the others are waiting.
@@ -50,6 +54,14 @@ impl Turns {
         }
     }
 
+    /// Gives the turn to the first waiting write that `passes`, and returns it.
+    pub(crate) fn let_pass(&mut self, key: &Bytes, passes: impl Fn(RequestId) -> bool) -> Option<RequestId> {
+        let writes = self.by_key.get_mut(key)?;
+        let request = writes.remove(writes.iter().position(|request| passes(*request))?)?;
+        writes.push_front(request);
+        Some(request)
+    }
+
     /// Removes a finished write, and returns the write now at the head of the queue.
     pub(crate) fn leave(&mut self, key: &Bytes, request: RequestId) -> Option<RequestId> {
         let writes = self.by_key.get_mut(key)?;
@@ -75,6 +87,9 @@ pub(super) fn on_turn(state: Option<ChosenState>, job: &Job, env: &ReplicationEn
     if is_busy_elsewhere(record, job, env) {
         return Ok(Next::Forward);
     }
+    if job.proposal.is_blocked_by(record) {
+        return Ok(steps::blocked(job));
+    }
     let is_known = record.operations().find(job.attempt.write.operation).is_some();
     if is_known || job.proposal.applies_to(record, env.node.node_time()) {
         return Ok(Next::Propose(record.promised()));
@@ -84,7 +99,11 @@ pub(super) fn on_turn(state: Option<ChosenState>, job: &Job, env: &ReplicationEn
     // repetition always needs a ballot, because the replicas must record its refusal.
     let is_decided = job.attempt.arrived < state.after && !job.proposal.is_repetition();
     planted!(RefusedByOlderStates => let is_decided = true);
-    if is_decided { job.unchanged(state, false, env) } else { Ok(Next::Check) }
+    if is_decided && job.proposal.step().is_none() {
+        job.unchanged(state, false, env)
+    } else {
+        Ok(Next::Check)
+    }
 }
 
 /// Whether this is a client's atomic update, which has not been forwarded to the key's queue.

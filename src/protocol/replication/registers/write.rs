@@ -5,8 +5,11 @@
 //!   turns.rs          precheck.rs         cas.rs
 //! ```
 //!
-//! The first two stages may skip ahead, or refuse the write. The write is a compare-and-set, a step of an atomic update, or a
-//! plain write whose key has turned out to be a register.
+//! The first two stages may skip ahead, or refuse the write. Any stage may find a transaction's lock. The write is then
+//! *parked*, and checks again now and then.
+//!
+//! The write is a compare-and-set, a step of an atomic update or a transaction, or a plain write whose key has turned out
+//! to be a register.
 
 use starling_core::causality::Refusal;
 use starling_core::time::Moment;
@@ -14,7 +17,7 @@ use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Problem, Repl
 
 use super::cas::Cas;
 use super::precheck::Precheck;
-use super::rereads::Rereads;
+use super::rereads::{LockPolls, Rereads};
 use super::reservation::Reservation;
 use super::stage::{Job, Next, StageResult};
 use super::turns::on_turn;
@@ -33,6 +36,7 @@ pub(crate) struct RegisterWrite {
     job: Job,
     stage: Stage,
     rereads: Rereads,
+    polls: LockPolls,
     /// The final state, to pass to the next queued write to the key.
     left: Option<ChosenState>,
 }
@@ -40,6 +44,8 @@ pub(crate) struct RegisterWrite {
 #[derive(Debug)]
 enum Stage {
     Queued,
+    /// Waiting until this time to read a locked key again.
+    Parked(Moment),
     Checking(Precheck),
     Proposing(Box<Cas>),
 }
@@ -60,8 +66,13 @@ impl RegisterWrite {
             return None;
         }
         let rereads = Rereads::new(env.node.now.monotonic, attempt.deadline);
-        let mut write =
-            RegisterWrite { job: Job { attempt, proposal }, stage: Stage::Queued, rereads, left: None };
+        let mut write = RegisterWrite {
+            job: Job { attempt, proposal },
+            stage: Stage::Queued,
+            rereads,
+            polls: LockPolls::default(),
+            left: None,
+        };
         let is_done = is_its_turn && matches!(write.advance(Ok(Next::Check), env), Progress::Done);
         (!is_done).then_some(write)
     }
@@ -78,11 +89,22 @@ impl RegisterWrite {
                 attempt.check_is_replica(env).map_err(|problem| self.failure(problem))?;
                 self.job.attempt.request = fresh;
             }
+            Event::Restarted { fresh } => self.job.attempt.request = fresh,
             _ => {}
         }
         match (&mut self.stage, event) {
             (Stage::Queued, Event::Turn { state }) => on_turn(state, &self.job, env),
-            (Stage::Queued, _) => Ok(Next::Wait),
+            (Stage::Parked(_), Event::Claimed) => {
+                self.stage = Stage::Queued;
+                Ok(Next::Wait)
+            }
+            (Stage::Parked(until), Event::Deadline) if env.node.now.monotonic >= *until => {
+                let mut precheck = Precheck::new(self.rereads, env.node.now.monotonic);
+                let result = precheck.read(&self.job, env);
+                self.stage = Stage::Checking(precheck);
+                result
+            }
+            (Stage::Queued | Stage::Parked(_), _) => Ok(Next::Wait),
             (Stage::Checking(precheck), event) => precheck.handle(event, &self.job, env),
             (Stage::Proposing(cas), Event::RingChanged { fresh }) => {
                 cas.proposer.on_ring_change(fresh, env);
@@ -106,6 +128,12 @@ impl RegisterWrite {
                 self.stage = Stage::Proposing(Box::new(cas));
                 Next::Wait
             }),
+            Ok(Next::Park) => {
+                self.rereads = Rereads::new(env.node.now.monotonic, attempt.deadline);
+                self.stage = Stage::Parked(self.polls.next(&attempt.write.key, env));
+                // Late replies must not count for the next read or ballot.
+                return Progress::Restart;
+            }
             Ok(Next::Forward) => {
                 let (write, time) =
                     (KeyRequest::Write(attempt.write.clone()), attempt.arrived..attempt.deadline);
@@ -124,11 +152,16 @@ impl RegisterWrite {
     }
 
     /// After a failed condition, keeps the key's turn for the client, if it has asked for that.
-    fn respond(&mut self, answer: Answer, state: ChosenState, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn respond(
+        &mut self,
+        answer: Answer,
+        state: Option<ChosenState>,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
         let Attempt { origin, write, .. } = &self.job.attempt;
         let has_failed = matches!(answer, Answer::ConditionFailed { .. });
         env.answer(*origin, answer);
-        self.left = state.record.is_register().then_some(state);
+        self.left = state.filter(|state| state.record.is_register());
         match write.mutation.as_replace().filter(|replace| has_failed && !replace.reserve.is_zero()) {
             Some(replace) => {
                 let until = env.node.now.monotonic + replace.reserve.min(Replace::RESERVATION_MAX);
@@ -166,6 +199,7 @@ impl RegisterWrite {
     fn activity(&self) -> &'static str {
         match &self.stage {
             Stage::Queued => "waiting for earlier writes to the same key",
+            Stage::Parked(_) => "waiting for a transaction that has locked the key",
             Stage::Checking(precheck) if precheck.wait() == Wait::LocalDisk => {
                 "waiting for the coordinator's disk"
             }
@@ -188,7 +222,7 @@ impl Operation for RegisterWrite {
 
     fn wait(&self) -> Option<(Origin, Wait)> {
         let wait = match &self.stage {
-            Stage::Queued => Wait::Contention,
+            Stage::Queued | Stage::Parked(_) => Wait::Contention,
             Stage::Checking(precheck) => precheck.wait(),
             Stage::Proposing(cas) => cas.proposer.wait(),
         };
@@ -198,6 +232,7 @@ impl Operation for RegisterWrite {
     fn due(&self) -> Moment {
         self.job.attempt.deadline.min(match &self.stage {
             Stage::Queued => Moment::NEVER,
+            Stage::Parked(until) => *until,
             Stage::Checking(precheck) => precheck.due(),
             Stage::Proposing(cas) => cas.proposer.due(),
         })
@@ -205,6 +240,14 @@ impl Operation for RegisterWrite {
 
     fn takes_turns(&self) -> bool {
         true
+    }
+
+    fn is_parked(&self) -> bool {
+        matches!(self.stage, Stage::Parked(_))
+    }
+
+    fn passes_parked(&self) -> bool {
+        self.job.proposal.step().is_some_and(|step| !step.waits())
     }
 
     fn chosen_state(&mut self) -> Option<ChosenState> {

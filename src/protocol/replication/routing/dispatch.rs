@@ -47,9 +47,9 @@ enum Decision {
 }
 
 /// A request that another node has forwarded is never forwarded again.
-fn decide(role: Role, kind: Kind, is_from_client: bool) -> Decision {
-    planted!(ForwardedAgain if role != Role::Closed => let is_from_client = true);
-    match (role, kind, is_from_client) {
+fn decide(role: Role, kind: Kind, may_forward: bool) -> Decision {
+    planted!(ForwardedAgain if role != Role::Closed => let may_forward = true);
+    match (role, kind, may_forward) {
         (Role::Closed, Kind::Explain, false) => Decision::Coordinate,
         (Role::Closed, _, false) => Decision::NotReady,
         // Forwarding it might send it to a different replica than the first attempt.
@@ -81,7 +81,8 @@ pub(crate) fn dispatch(request: &KeyRequest, origin: Origin, env: &ReplicationEn
     };
     let is_from_client = matches!(origin, Origin::Client { .. });
     let refuse = |problem| Dispatch::Refuse(Box::new(refusal_of(request, problem)));
-    match (decide(role(request, env), kind, is_from_client), request) {
+    let may_forward = is_from_client || matches!(origin, Origin::Settler(_));
+    match (decide(role(request, env), kind, may_forward), request) {
         (Decision::Coordinate, KeyRequest::Write(write)) if is_from_client => {
             time::check_unforwarded(write, &env.node).map_or_else(refuse, |()| Dispatch::Coordinate)
         }

@@ -1,6 +1,8 @@
 //! The checks that a write must pass before a dot is issued.
 
-use starling_core::causality::{ContextError, ContextToken, Refusal, VersionVector};
+use starling_core::causality::{
+    ContextError, ContextToken, Refusal, Step, TRANSACTION_KEYS_MAX, VersionVector,
+};
 use starling_core::wire::client::{Code, MapEdit, Problem, Write};
 
 use crate::replication::env::ReplicationEnv;
@@ -57,6 +59,12 @@ pub(crate) fn check_content(write: &Write, env: &ReplicationEnv<'_>) -> Result<V
 /// Refuses a key or value that exceeds the size limits.
 fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     check_key(&write.key, env.limits.key_bytes_max)?;
+    let other_locks = write.mutation.as_step().map(Step::other_locks).unwrap_or_default();
+    if other_locks.len() > TRANSACTION_KEYS_MAX {
+        let message = format!("a transaction may have at most {TRANSACTION_KEYS_MAX} keys");
+        return Err(Problem::new(Code::BadRequest, message));
+    }
+    other_locks.iter().try_for_each(|lock| check_key(&lock.key, env.limits.key_bytes_max))?;
     let edit = write.mutation.as_map_edit();
     edit.map_or(Ok(()), |edit| check_names(edit, env.limits.key_bytes_max))?;
     let loaded = edit.into_iter().flat_map(|edit| edit.items()).map(|item| &item.value);

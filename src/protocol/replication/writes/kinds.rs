@@ -24,7 +24,8 @@ pub(crate) fn check_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<KindCh
         | Mutation::PutIf { .. }
         | Mutation::DeleteIf { .. }
         | Mutation::Fetch
-        | Mutation::Replace(_) => {
+        | Mutation::Replace(_)
+        | Mutation::Step(_) => {
             return None;
         }
     };
