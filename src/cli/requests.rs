@@ -5,5 +5,6 @@ pub(crate) mod atomic;
 pub(crate) mod cluster_wait;
 pub(crate) mod gc_status;
 pub(crate) mod key_list;
+mod lock;
 pub(crate) mod oneshot;
 pub(crate) mod session;

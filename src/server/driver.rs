@@ -29,6 +29,7 @@ use starling_protocol::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
 use starling_storage::op::DiskReply;
 use starling_transport::link::LinkSender;
 use starling_transport::meter::Meter;
+use starling_transport::scope::Scope;
 
 use self::disk_health::SlowDisks;
 use super::RunError;
@@ -71,6 +72,7 @@ type Released = (SessionId, usize);
 struct Session {
     link: LinkSender,
     meter: Arc<Meter>,
+    scope: Scope,
 }
 
 /// The state under the lock.
@@ -205,11 +207,11 @@ impl Driver {
     }
 
     /// Registers a client connection and returns its session id.
-    pub(super) fn open_session(&self, link: LinkSender, meter: Arc<Meter>) -> SessionId {
+    pub(super) fn open_session(&self, link: LinkSender, meter: Arc<Meter>, scope: Scope) -> SessionId {
         let mut state = self.lock();
         state.last_session += 1;
         let session = SessionId(state.last_session);
-        state.sessions.insert(session, Session { link, meter });
+        state.sessions.insert(session, Session { link, meter, scope });
         session
     }
 

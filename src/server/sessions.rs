@@ -79,7 +79,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
     let Some(scope) = scope else { return sender.close(CloseCode::DONE, "the access list has changed") };
     let kind = if identity.is_node() { "node " } else { "" };
     let meter = Meter::named(format!("{kind}{}@{}", identity.name(), sender.remote_address().ip()));
-    let session = strong.open_session(sender.clone(), Arc::clone(&meter));
+    let session = strong.open_session(sender.clone(), Arc::clone(&meter), scope.clone());
     // From here on, a change of the list closes the session. This covers one that came just before.
     strong.access().into_iter().for_each(|access| _ = access.close_unless_listed(&sender));
     let mut expiry = CertificateExpiry::of(&sender, &identity, strong.peers().endpoint());

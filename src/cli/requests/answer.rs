@@ -18,6 +18,7 @@ use starling_text::{self as text, Text};
 use super::atomic::Update;
 use super::gc_status::{self, GcStatusJson};
 use super::key_list::{self, KeyList};
+use super::lock::{self, LockJson};
 use crate::output::node_names::NodeNames;
 use crate::output::{OutputOptions, duration_text};
 
@@ -88,6 +89,8 @@ struct ReplicaJson {
     reachable: bool,
     siblings: Vec<SiblingJson>,
     context: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lock: Option<LockJson>,
     error: Option<ErrorJson>,
 }
 
@@ -331,7 +334,13 @@ pub(crate) fn record_text(record: &Result<Option<Record>, Problem>, base64: bool
                     None => format!("a deletion by {}", sibling.dot),
                 })
                 .collect();
-            if record.is_map() { format!("{{{}}}", siblings.join(", ")) } else { siblings.join(" | ") }
+            let values =
+                if record.is_map() { format!("{{{}}}", siblings.join(", ")) } else { siblings.join(" | ") };
+            match record.lock() {
+                Some(lock) if values.is_empty() => format!("nothing, {}", lock::phrase(lock, base64)),
+                Some(lock) => format!("{values}, {}", lock::phrase(lock, base64)),
+                None => values,
+            }
         }
     }
 }
@@ -462,6 +471,7 @@ fn explained_json(
             reachable: replica.reachable,
             siblings: siblings.collect(),
             context: context.unwrap_or_default(),
+            lock: record.and_then(Record::lock).map(|lock| lock::json(lock, base64)),
             error: replica.record.as_ref().err().map(ErrorJson::from),
         }
     });

@@ -33,6 +33,15 @@ pub struct Explanation {
     pub reaping: Option<GcStatus>,
 }
 
+impl Explanation {
+    /// A lock names other keys, which the client may have no right to see.
+    #[doc(hidden)]
+    pub fn hide_keys_unless(&mut self, may_see: impl Fn(&[u8]) -> bool) {
+        let records = self.replicas.iter_mut().filter_map(|replica| replica.record.as_mut().ok()?.as_mut());
+        records.for_each(|record| record.hide_keys_unless(&may_see));
+    }
+}
+
 /// The wire form of an [`Explanation`].
 #[derive(Clone, Serialize, Deserialize)]
 struct Packed {

@@ -49,13 +49,16 @@ impl Driver {
         }
         let fits =
             state.reply_budget.on_reply(session, id) || answer.largest_value_bytes() <= SMALL_REPLY_BYTES_MAX;
-        let Some(Session { link, meter }) = state.sessions.get(&session) else {
+        let Some(Session { link, meter, scope }) = state.sessions.get(&session) else {
             state.requests.end((session, id), &answer, None, now);
             if let Some(link) = state.relayed.remove(&session) {
                 relay::reply(&link, id, answer);
             }
             return;
         };
+        if let Answer::Explained(explanation) = &mut answer {
+            explanation.hide_keys_unless(|key| scope.contains(key));
+        }
         let only_reads =
             matches!(answer, Answer::Read(_) | Answer::Direct(_) | Answer::ConditionFailed { .. });
         if only_reads && (!fits || link.queued_bytes() >= UNSENT_BYTES_MAX) {

@@ -16,6 +16,7 @@
 //! A lock's dot comes from the ballot that took it, so it never recurs. A primary that has lost a lock can therefore never
 //! commit it, and an abort needs no record. See `docs/design/transactions.md`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -169,15 +170,28 @@ impl Lock {
 
 impl Record {
     /// The register's lock or decision.
+    #[doc(hidden)]
     #[must_use]
     pub fn lock(&self) -> Option<&Lock> {
         self.parts.lock.as_deref()
     }
 
     /// The ballot that took the lock.
+    #[doc(hidden)]
     #[must_use]
     pub fn locked_at(&self) -> Option<Ballot> {
         self.lock().map(|lock| ballot_of(lock.dot))
+    }
+
+    /// Empties the names of the other keys in the lock, except for those that a client may see. The result is for display only.
+    #[doc(hidden)]
+    pub fn hide_keys_unless(&mut self, may_see: impl Fn(&[u8]) -> bool) {
+        let named = match Arc::make_mut(&mut self.parts).lock.as_mut().map(|lock| &mut lock.role) {
+            Some(LockRole::Secondary { primary, .. }) => std::slice::from_mut(primary),
+            Some(LockRole::Decision { secondaries }) => secondaries,
+            Some(LockRole::Primary) | None => return,
+        };
+        named.iter_mut().filter(|lock| !may_see(&lock.key)).for_each(|lock| lock.key.clear());
     }
 
     /// Whether a transaction may have replaced the value, so that reads and writes must wait.
