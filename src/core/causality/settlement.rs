@@ -76,7 +76,7 @@ impl Settlement {
     /// Handles a confirmed release. `decision` is the one that its key still has.
     pub fn on_released(&mut self, decision: Option<&[LockId]>) {
         self.in_flight -= 1;
-        if self.stage == Stage::Asking {
+        if self.is_asking() {
             self.conclude(decision);
         }
     }
@@ -85,6 +85,12 @@ impl Settlement {
     pub fn on_failed(&mut self) {
         self.in_flight -= 1;
         self.has_failed = true;
+    }
+
+    /// Whether the next response is that of the first step.
+    #[must_use]
+    pub fn is_asking(&self) -> bool {
+        self.stage == Stage::Asking
     }
 
     /// Whether any release has yet to be answered.

@@ -41,6 +41,10 @@ impl Status {
 counts! {
     /// Times the node switched to a new actor id, because it may have lost writes or its clock jumped back.
     ActorChanges = "actor_changes" => "actor_changes_total",
+    /// Paxos ballots that this node started on registers.
+    Ballots = "ballots" => "ballots_total",
+    /// Ballots that got a vote in one round trip. Contention makes them rarer.
+    BallotsFast = "ballots_fast" => "ballots_fast_total",
     /// Memory used by the record cache.
     CachedRecordBytes = "cached_record_bytes" => "cached_record_bytes",
     /// Keys in direct reads from clients, for either values or a hash.
@@ -185,6 +189,12 @@ counts! {
     TombstonesBlocked = "tombstones_blocked" => "tombstones_blocked",
     /// Tombstones removed by GC.
     TombstonesReaped = "tombstones_reaped" => "tombstones_reaped_total",
+    /// Transactions that this node ended without a commit, because their client had died or was too slow.
+    TransactionAborts = "transaction_aborts" => "transaction_aborts_total",
+    /// Commits that this node coordinated. A batch of transactions counts once.
+    TransactionCommits = "transaction_commits" => "transaction_commits_total",
+    /// Locks that this node refused, because the key was locked or had changed. The client tries again.
+    TransactionConflicts = "transaction_conflicts" => "transaction_conflicts_total",
     /// Slots that are unreadable or do not match the log's checksums, and are not served until their corrupt
     /// records are dropped.
     UntrustedSlots = "untrusted_slots" => "untrusted_slots",

@@ -197,6 +197,11 @@ impl Node {
             (Count::StalenessReadsCompared, self.reads.staleness.compared),
             (Count::StalenessReadsStale, self.reads.staleness.stale),
             (Count::StalenessReadsUnanswered, self.reads.staleness.unanswered),
+            (Count::Ballots, self.writes.counts.ballots),
+            (Count::BallotsFast, self.writes.counts.fast_ballots),
+            (Count::TransactionAborts, self.writes.settler.aborts),
+            (Count::TransactionCommits, self.writes.counts.commits),
+            (Count::TransactionConflicts, self.writes.counts.conflicts),
             (Count::Writes, self.counts.writes),
         ];
         let unsynchronised = self.antientropy.unsynchronised();

@@ -39,6 +39,17 @@ pub struct WriteState {
     pub insert_acks: PendingAcks,
     /// The locks that this node has seen.
     pub settler: Settler,
+    pub counts: RegisterCounts,
+}
+
+/// Counts since the node started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RegisterCounts {
+    pub ballots: u64,
+    pub fast_ballots: u64,
+    /// The commits and the refused locks of transactions.
+    pub commits: u64,
+    pub conflicts: u64,
 }
 
 impl WriteState {
@@ -53,6 +64,7 @@ impl WriteState {
             keyed_reads: KeyedReads::new(now.monotonic),
             insert_acks: PendingAcks::default(),
             settler: Settler::default(),
+            counts: RegisterCounts::default(),
         }
     }
 }

@@ -223,6 +223,7 @@ impl RegisterProposer {
         let round = Timestamp::at(time.max(collected)).0;
         planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
+        env.writes.counts.ballots += 1;
         self.ballot = env.writes.ballots.issue_from(round, ahead_max, self.highest_seen);
     }
 
@@ -291,6 +292,7 @@ impl RegisterProposer {
     fn count_vote(&mut self, from: NodeId, env: &mut ReplicationEnv<'_>) {
         self.round.quorum.accept(from);
         if self.fast.take().is_some() {
+            env.writes.counts.fast_ballots += 1;
             self.merge_locally(env);
         }
     }

@@ -11,9 +11,10 @@
 //! The write is a compare-and-set, a step of an atomic update or a transaction, or a plain write whose key has turned out
 //! to be a register.
 
-use starling_core::causality::Refusal;
+use starling_core::causality::{Refusal, Step};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Problem, Replace};
+use starling_core::wire::transaction::Stepped;
 
 use super::cas::Cas;
 use super::precheck::Precheck;
@@ -160,6 +161,11 @@ impl RegisterWrite {
     ) -> Progress {
         let Attempt { origin, write, .. } = &self.job.attempt;
         let has_failed = matches!(answer, Answer::ConditionFailed { .. });
+        match (&answer, write.mutation.as_step()) {
+            (Answer::Stepped(Stepped::Committed { .. }), _) => env.writes.counts.commits += 1,
+            (Answer::Stepped(Stepped::Refused), Some(Step::Lock { .. })) => env.writes.counts.conflicts += 1,
+            _ => {}
+        }
         env.answer(*origin, answer);
         self.left = state.filter(|state| state.record.is_register());
         match write.mutation.as_replace().filter(|replace| has_failed && !replace.reserve.is_zero()) {

@@ -30,6 +30,8 @@ pub struct Settler {
     /// The primary and the lock of each release, by request number.
     in_flight: BTreeMap<u64, (LockId, LockId)>,
     last_request: u64,
+    /// The transactions in whose primary this node has found no decision.
+    pub aborts: u64,
 }
 
 /// The newest lock that this node has seen on a key.
@@ -115,6 +117,7 @@ impl Settler {
         let Some((primary, lock)) = self.in_flight.remove(&request) else { return };
         let Some(settlement) = self.settlements.get_mut(&primary) else { return };
         let Answer::Stepped(Stepped::Released { decision }) = answer else { return settlement.on_failed() };
+        self.aborts += u64::from(settlement.is_asking() && decision.is_none());
         settlement.on_released(decision.as_deref());
         if decision.is_none() && self.sightings.get(&lock.key).is_some_and(|sighting| sighting.lock == lock) {
             self.forget(&lock.key);
