@@ -1,4 +1,4 @@
-//! The load generator. Each worker has its own range of keys, so writes never conflict.
+//! The load generator. Each worker has its own range of keys, so only transactions conflict.
 
 use std::fmt;
 use std::ops::Range;
@@ -28,8 +28,12 @@ pub(crate) enum Work {
     Modify,
     /// The same at a fixed rate
     Update,
-    /// Compare-and-set on the key's version; always runs last, and only on Starling and etcd
+    /// Compare-and-set on the key's version; this and the next two run last, and only on Starling and etcd
     Cas,
+    /// A transaction that moves money between two of all keys
+    Transfer,
+    /// A consistent read of ten of all keys
+    Snapshot,
 }
 
 impl Work {
@@ -41,6 +45,22 @@ impl Work {
             Work::Modify => "read-modify-writes",
             Work::Update => "read-modify-writes at a fixed rate",
             Work::Cas => "compare-and-sets",
+            Work::Transfer => "transfers",
+            Work::Snapshot => "consistent reads of ten keys",
+        }
+    }
+
+    /// Whether the workload needs linearizable operations.
+    pub(crate) fn needs_consensus(self) -> bool {
+        matches!(self, Work::Cas | Work::Transfer | Work::Snapshot)
+    }
+
+    /// How many keys an operation has, if it chooses them from those of all workers.
+    pub(crate) fn shared_keys(self) -> Option<u32> {
+        match self {
+            Work::Transfer => Some(2),
+            Work::Snapshot => Some(10),
+            _ => None,
         }
     }
 
@@ -52,6 +72,8 @@ impl Work {
             Work::Get | Work::Half => &[Operation::Get],
             Work::Modify | Work::Update => &[Operation::Get, Operation::Put],
             Work::Cas => &[Operation::Cas],
+            Work::Transfer => &[Operation::Transfer],
+            Work::Snapshot => &[Operation::Snapshot],
         }
     }
 }
@@ -68,7 +90,7 @@ pub(crate) struct Load {
     /// The duration of each workload that writes
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// The duration of the get workload; at most --seconds
+    /// The duration of each workload that only reads; at most --seconds
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
     read_seconds: u32,
     /// Operations per second in the update workload
@@ -128,7 +150,11 @@ impl Load {
     /// Sends each operation when the previous one completes. Updates also wait for their scheduled time, and
     /// their latency counts from that time, which avoids coordinated omission.
     async fn generate(self, work: Work, data: Dataset, mut worker: Worker) -> Result<Window, Error> {
-        let seconds = if work == Work::Get { self.read_seconds.min(self.seconds) } else { self.seconds };
+        let seconds = if matches!(work, Work::Get | Work::Snapshot) {
+            self.read_seconds.min(self.seconds)
+        } else {
+            self.seconds
+        };
         let length = Duration::from_secs(seconds.into());
         let (keys, mut pipeline) = (worker.share(data.keys), vec![0; worker.share(self.in_flight).len()]);
         let mut window = Window::empty()?;
@@ -145,17 +171,32 @@ impl Load {
                 // Tokio's timer would round up to a millisecond, and so inflate the median.
                 Timer::at(worker.start + due).await;
             }
-            pipeline.fill_with(|| fastrand::u32(keys.clone()));
+            let operations = pipeline.len() as u64;
+            let shared = work.shared_keys().map(|count| distinct_keys(count, data));
+            if shared.is_none() {
+                pipeline.fill_with(|| fastrand::u32(keys.clone()));
+            }
             for &step in work.steps(turn) {
-                worker.connection.run(step, &pipeline).await?;
-                window.writes += if step == Operation::Get { 0 } else { pipeline.len() as u64 };
+                let keys = shared.as_ref().unwrap_or(&pipeline);
+                worker.connection.run(step, keys).await?;
+                let only_reads = matches!(step, Operation::Get | Operation::Snapshot);
+                window.writes += if only_reads { 0 } else { keys.len() as u64 };
             }
             window.elapsed = worker.start.elapsed();
             let latency = window.elapsed.saturating_sub(due);
-            window.latencies.record_n(latency.as_micros() as u64, pipeline.len() as u64)?;
+            window.latencies.record_n(latency.as_micros() as u64, operations)?;
         }
         Ok(window)
     }
+}
+
+fn distinct_keys(count: u32, data: Dataset) -> Vec<u32> {
+    let mut keys = Vec::new();
+    while keys.len() < count as usize {
+        let key = fastrand::u32(..data.keys);
+        keys.extend((!keys.contains(&key)).then_some(key));
+    }
+    keys
 }
 
 /// Writes every key once, in batches.

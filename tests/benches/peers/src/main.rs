@@ -104,11 +104,16 @@ async fn main() -> Result<(), Error> {
             Command::Failover(failover) => failover.run(&program).await,
         };
     }
-    if arguments.keys.iter().any(|keys| *keys < arguments.load.in_flight) {
-        return Err("--keys must be at least --in-flight, because workers do not share keys".into());
+    let keys_min =
+        arguments.work.iter().map(|work| work.shared_keys().unwrap_or(arguments.load.in_flight)).max();
+    if let Some(keys_min) = keys_min.filter(|min| arguments.keys.iter().any(|keys| keys < min)) {
+        return Err(
+            format!("--keys must be at least {keys_min} for these workloads and this --in-flight").into()
+        );
     }
-    // CAS turns Starling's keys into registers, which would slow down later puts and gets.
-    arguments.work.sort_by_key(|work| *work == Work::Cas);
+    // These turn Starling's keys into registers, which would slow down later puts and gets. A transfer also outdates
+    // the versions that CAS remembers.
+    arguments.work.sort_by_key(|work| (work.needs_consensus(), work.shared_keys().is_some()));
     let stores = find_stores(&arguments)?;
     for store in &stores {
         println!("{}: {}", store.name, servers::version(&store.path)?);

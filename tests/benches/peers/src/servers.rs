@@ -63,6 +63,8 @@ impl Program {
             (Program::Starling | Program::Garage, Work::Get) => "reads two copies",
             (Program::Etcd, Work::Get) => "linearizable",
             (Program::Valkey | Program::Kvrocks, Work::Get) => "reads only the primary",
+            (_, Work::Transfer) => "two synced copies, strictly serializable",
+            (_, Work::Snapshot) => "strictly serializable",
             (Program::Etcd, _) | (_, Work::Cas) => "two synced copies, linearizable",
             (Program::Starling | Program::Garage, _) => "two synced copies, keeps concurrent writes",
             (Program::Valkey | Program::Kvrocks, _) => "two synced copies, a failover can lose writes",
@@ -73,11 +75,11 @@ impl Program {
     /// Garage has none, and cannot
     /// overwrite a key without reading it.
     pub(crate) fn supports(self, work: Work) -> bool {
-        !matches!(
-            (self, work),
-            (Program::Valkey | Program::Kvrocks, Work::Cas)
-                | (Program::Garage, Work::Put | Work::Half | Work::Cas)
-        )
+        match self {
+            Program::Starling | Program::Etcd => true,
+            Program::Valkey | Program::Kvrocks => !work.needs_consensus(),
+            Program::Garage => !work.needs_consensus() && !matches!(work, Work::Put | Work::Half),
+        }
     }
 
     /// The path of the store's executable, or `None` if it is not installed. Starling is built from source.

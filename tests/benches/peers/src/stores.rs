@@ -28,6 +28,12 @@ impl Dataset {
     }
 }
 
+/// Adds to the balance in the first bytes of a value.
+fn credited(value: &[u8], amount: i64) -> Result<Bytes, Error> {
+    let (balance, rest) = value.split_first_chunk().ok_or("a transfer needs values of at least 8 bytes")?;
+    Ok([&i64::from_le_bytes(*balance).wrapping_add(amount).to_le_bytes()[..], rest].concat().into())
+}
+
 fn key_name(key: u32) -> Bytes {
     format!("bench:{key:08}").into()
 }
@@ -40,9 +46,11 @@ pub(crate) enum Operation {
     Put,
     Get,
     Cas,
+    Transfer,
+    Snapshot,
 }
 
-/// One worker's connection. Workers must not use the same key concurrently.
+/// One worker's connection. Except in transactions, workers must not use the same key concurrently.
 pub(crate) enum Connection {
     Starling(Starling),
     Etcd(Etcd),
@@ -73,18 +81,22 @@ impl Connection {
         })
     }
 
-    /// Several keys are allowed only in an insert or a Valkey pipeline.
+    /// Several keys are allowed only in an insert, a transaction or a Valkey pipeline.
     pub(crate) async fn run(&mut self, operation: Operation, keys: &[u32]) -> Result<(), Error> {
-        use Operation::{Cas, Get, Insert, Put};
+        use Operation::{Cas, Get, Insert, Put, Snapshot, Transfer};
         match (self, operation, keys) {
             (Connection::Starling(client), Insert, _) => client.insert(keys).await,
             (Connection::Starling(client), Put, &[key]) => client.put(key).await,
             (Connection::Starling(client), Get, &[key]) => client.get(key).await.map(drop),
             (Connection::Starling(client), Cas, &[key]) => client.cas(key).await,
+            (Connection::Starling(client), Transfer, &[from, to]) => client.transfer([from, to]).await,
+            (Connection::Starling(client), Snapshot, _) => client.snapshot(keys).await.map(drop),
             (Connection::Etcd(client), Insert, _) => client.insert(keys).await,
             (Connection::Etcd(client), Put, &[key]) => client.put(key).await,
             (Connection::Etcd(client), Get, &[key]) => client.get(key).await,
             (Connection::Etcd(client), Cas, &[key]) => client.cas(key).await,
+            (Connection::Etcd(client), Transfer, &[from, to]) => client.transfer([from, to]).await,
+            (Connection::Etcd(client), Snapshot, _) => client.snapshot(keys).await.map(drop),
             (Connection::Garage(client), Insert, _) => client.insert(keys).await,
             (Connection::Garage(client), Put, &[key]) => client.put(key).await,
             (Connection::Garage(client), Get, &[key]) => client.get(key).await,

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 use self::messages::*;
-use super::{Dataset, key_name};
+use super::{Dataset, credited, key_name};
 use crate::Error;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ impl Etcd {
     pub(super) async fn get(&mut self, key: u32) -> Result<(), Error> {
         let request = RangeRequest { key: key_name(key) };
         let response: RangeResponse = call(&mut self.node, "/etcdserverpb.KV/Range", request).await?;
-        if response.count == 1 { Ok(()) } else { Err(format!("key {key} is missing").into()) }
+        if response.kvs.len() == 1 { Ok(()) } else { Err(format!("key {key} is missing").into()) }
     }
 
     pub(super) async fn cas(&mut self, key: u32) -> Result<(), Error> {
@@ -73,10 +73,32 @@ impl Etcd {
         self.put_if(vec![Compare { target: TARGET_MOD, key: key_name(key), mod_revision }], &[key]).await
     }
 
+    /// A read, and then a write that is guarded by the revisions. If the guard fails, the same request reads again.
+    pub(super) async fn transfer(&mut self, keys: [u32; 2]) -> Result<(), Error> {
+        let mut accounts = self.snapshot(&keys).await?;
+        loop {
+            let mut request = TxnRequest { failure: reads_of(&keys), ..TxnRequest::default() };
+            for (KeyValue { key, mod_revision, value }, amount) in accounts.into_iter().zip([-1, 1]) {
+                request.compare.push(Compare { target: TARGET_MOD, key: key.clone(), mod_revision });
+                request.success.push(RequestOp::put(PutRequest { key, value: credited(&value, amount)? }));
+            }
+            let response: TxnResponse = call(&mut self.node, "/etcdserverpb.KV/Txn", request).await?;
+            if response.succeeded {
+                return Ok(());
+            }
+            accounts = values_in(response, &keys)?;
+        }
+    }
+
+    pub(super) async fn snapshot(&mut self, keys: &[u32]) -> Result<Vec<KeyValue>, Error> {
+        let request = TxnRequest { success: reads_of(keys), ..TxnRequest::default() };
+        values_in(call(&mut self.node, "/etcdserverpb.KV/Txn", request).await?, keys)
+    }
+
     /// Writes all keys in one transaction.
     async fn put_if(&mut self, compare: Vec<Compare>, keys: &[u32]) -> Result<(), Error> {
-        let success = keys.iter().map(|key| RequestOp { request_put: self.put_request(*key) }).collect();
-        let request = TxnRequest { compare, success };
+        let success = keys.iter().map(|key| RequestOp::put(self.put_request(*key))).collect();
+        let request = TxnRequest { compare, success, failure: Vec::new() };
         let response: TxnResponse = call(&mut self.node, "/etcdserverpb.KV/Txn", request).await?;
         if !response.succeeded {
             return Err(format!("CAS failed: unexpected revision of keys {keys:?}").into());
@@ -89,6 +111,24 @@ impl Etcd {
 
     fn put_request(&self, key: u32) -> PutRequest {
         PutRequest { key: key_name(key), value: self.data.random_value() }
+    }
+}
+
+fn reads_of(keys: &[u32]) -> Vec<RequestOp> {
+    let read = |key: &u32| RequestOp {
+        request_range: Some(RangeRequest { key: key_name(*key) }),
+        request_put: None,
+    };
+    keys.iter().map(read).collect()
+}
+
+fn values_in(response: TxnResponse, keys: &[u32]) -> Result<Vec<KeyValue>, Error> {
+    let ranges = response.responses.into_iter().filter_map(|response| response.response_range);
+    let values = Vec::from_iter(ranges.flat_map(|range| range.kvs));
+    if values.len() == keys.len() {
+        Ok(values)
+    } else {
+        Err(format!("one of the keys {keys:?} is missing").into())
     }
 }
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling::client::{
-    Authority, Client, Condition, ConnectOptions, Context, Decided, Level, Reading, Role,
+    Authority, Client, Condition, ConnectOptions, Context, Decided, Entries, Level, Reading, Role,
 };
 use starling::protocol::wire::insert::Insertion;
 
-use super::{Dataset, key_name};
+use super::{Dataset, credited, key_name};
 use crate::Error;
 
 /// Longer than the default, so that a stall shows up as latency instead of ending the run.
@@ -98,6 +98,25 @@ impl Starling {
         };
         self.remember(key, &receipt.context, receipt.version());
         Ok(())
+    }
+
+    pub(super) async fn transfer(&self, keys: [u32; 2]) -> Result<(), Error> {
+        let names = keys.map(key_name);
+        let transaction = self.client.transaction(&names);
+        let transfer = move |entries: &mut Entries| {
+            for (name, amount) in names.iter().zip([-1, 1]) {
+                let value = credited(entries[name].value().ok_or("an account is missing")?, amount)?;
+                entries[name].set(value);
+            }
+            Ok(())
+        };
+        transaction.run(transfer).await
+    }
+
+    pub(super) async fn snapshot(&self, keys: &[u32]) -> Result<Vec<Reading>, Error> {
+        let readings = self.client.get_many(keys.iter().map(|key| key_name(*key))).consistent().await?;
+        let is_whole = readings.iter().all(|reading| reading.values().len() == 1);
+        if is_whole { Ok(readings) } else { Err(format!("one of the keys {keys:?} is missing").into()) }
     }
 
     fn latest(&self, key: u32) -> MutexGuard<'_, Latest> {

@@ -43,8 +43,18 @@ pub(super) struct RangeRequest {
 
 #[derive(prost::Message)]
 pub(super) struct RangeResponse {
-    #[prost(int64, tag = "4")]
-    pub(super) count: i64,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) kvs: Vec<KeyValue>,
+}
+
+#[derive(prost::Message)]
+pub(crate) struct KeyValue {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) key: Bytes,
+    #[prost(int64, tag = "3")]
+    pub(super) mod_revision: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(super) value: Bytes,
 }
 
 #[derive(prost::Message)]
@@ -59,8 +69,22 @@ pub(super) struct Compare {
 
 #[derive(prost::Message)]
 pub(super) struct RequestOp {
-    #[prost(message, required, tag = "2")]
-    pub(super) request_put: PutRequest,
+    #[prost(message, optional, tag = "1")]
+    pub(super) request_range: Option<RangeRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) request_put: Option<PutRequest>,
+}
+
+impl RequestOp {
+    pub(super) fn put(request: PutRequest) -> RequestOp {
+        RequestOp { request_range: None, request_put: Some(request) }
+    }
+}
+
+#[derive(prost::Message)]
+pub(super) struct ResponseOp {
+    #[prost(message, optional, tag = "1")]
+    pub(super) response_range: Option<RangeResponse>,
 }
 
 #[derive(prost::Message)]
@@ -69,6 +93,8 @@ pub(super) struct TxnRequest {
     pub(super) compare: Vec<Compare>,
     #[prost(message, repeated, tag = "2")]
     pub(super) success: Vec<RequestOp>,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) failure: Vec<RequestOp>,
 }
 
 #[derive(prost::Message)]
@@ -77,4 +103,6 @@ pub(super) struct TxnResponse {
     pub(super) header: ResponseHeader,
     #[prost(bool, tag = "2")]
     pub(super) succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) responses: Vec<ResponseOp>,
 }
