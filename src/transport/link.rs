@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 use starling_core::wire::frame::{
-    CLIENT_REQUEST_BYTES_MAX, FrameReader, FrameTooLong, PEER_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX,
+    CLIENT_FRAME_BYTES_MAX, FrameReader, FrameTooLong, PEER_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX,
 };
 use thiserror::Error;
 
@@ -158,8 +158,8 @@ pub(super) enum LinkSide {
 fn payload_bytes_max(protocol: Protocol, side: LinkSide) -> (usize, usize) {
     match (protocol, side) {
         (Protocol::Peer, _) => (PEER_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX),
-        (Protocol::Client, LinkSide::Dialler) => (CLIENT_REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX),
-        (Protocol::Client, LinkSide::Acceptor) => (RESPONSE_BYTES_MAX, CLIENT_REQUEST_BYTES_MAX),
+        (Protocol::Client, LinkSide::Dialler) => (CLIENT_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX),
+        (Protocol::Client, LinkSide::Acceptor) => (RESPONSE_BYTES_MAX, CLIENT_FRAME_BYTES_MAX),
     }
 }
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use starling::client::ClusterId;
 use starling::protocol::rng::Rng;
-use starling::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
+use starling::protocol::wire::frame::CLIENT_FRAME_BYTES_MAX;
 use starling::transport::faults::{Direction, Fault, Faults};
 use starling::transport::{
     Authority, BindError, CloseCode, ConnectError, Credentials, Endpoint, EndpointOptions, Identity, Link,
@@ -243,8 +243,8 @@ fn push_fails_for_long_frames_and_for_a_full_queue() {
         let options = EndpointOptions { queued_bytes_max: 1 << 20, ..EndpointOptions::default() };
         let client = client_of(&AUTHORITY, options);
         let (dialled, _accepted) = connect_pair(&client, &server, Protocol::Client).await;
-        let long = dialled.sender.push(|out| out.resize(out.len() + CLIENT_REQUEST_BYTES_MAX + 1, 0));
-        let max = CLIENT_REQUEST_BYTES_MAX;
+        let long = dialled.sender.push(|out| out.resize(out.len() + CLIENT_FRAME_BYTES_MAX + 1, 0));
+        let max = CLIENT_FRAME_BYTES_MAX;
         assert_eq!(long, Err(PushError::TooLong { bytes: max + 1, max }));
         // The other side does not read, so first the windows and then the queue fill up.
         for attempt in 0.. {
@@ -272,7 +272,7 @@ fn received_over_long_frame_closes_the_link() {
         let mut stream = Vec::new();
         stream.extend_from_slice(&2_u32.to_le_bytes());
         stream.extend_from_slice(b"ok");
-        stream.extend_from_slice(&(CLIENT_REQUEST_BYTES_MAX as u32 + 1).to_le_bytes());
+        stream.extend_from_slice(&(CLIENT_FRAME_BYTES_MAX as u32 + 1).to_le_bytes());
         send.write_all(&stream).await.unwrap();
         assert_eq!(read(&mut link.receiver, 1).await[0], "ok");
         let error = link.receiver.next_batch(&mut Vec::new()).await.unwrap_err();

@@ -26,6 +26,9 @@ pub const LARGE_BYTES: usize = 32 << 10;
 /// The size limit of a client request: a 1 MiB value, its key and its context, with room to spare.
 pub const CLIENT_REQUEST_BYTES_MAX: usize = 2 << 20;
 
+/// The size limit of a client's frame. Besides such a request, a transaction's commit names up to 10,000 other keys.
+pub const CLIENT_FRAME_BYTES_MAX: usize = CLIENT_REQUEST_BYTES_MAX + (3 << 19);
+
 /// The size limit of a frame between nodes: the codec's limit, minus room for an envelope.
 pub const PEER_FRAME_BYTES_MAX: usize = DECODED_BYTES_MAX as usize - ENVELOPE_ROOM_BYTES;
 

@@ -152,7 +152,7 @@ fn incomplete_frame_does_not_block_others() {
 #[test]
 fn over_long_frame_closes_the_connection() {
     let mut target = TestNode::start();
-    for length in [(2 << 20) + 1, u32::MAX] {
+    for length in [(7 << 19) + 1, u32::MAX] {
         let (code, reason) = block_on(async {
             let (_endpoint, connection, mut send) =
                 connect_and_greet(&target, &client(&target), Protocol::Client.alpn()).await;
