@@ -17,6 +17,8 @@ mod reading;
 #[cfg(feature = "server")]
 mod real;
 mod scripted;
+#[cfg(feature = "server")]
+mod transactions;
 mod updates;
 mod watches;
 

@@ -4,7 +4,9 @@ use std::error::Error;
 use std::net::SocketAddr;
 
 use futures_lite::StreamExt;
-use starling::client::{Acquired, AtomicEntry, Condition, Credentials, Decided, Receipt};
+use starling::client::{
+    Acquired, AtomicEntry, Condition, Credentials, Decided, Entries, Reading, Receipt, Transacted,
+};
 
 use super::real::{Running, start};
 use super::*;
@@ -133,6 +135,39 @@ async fn write_a_report(client: &Client) -> Done {
     Ok(())
 }
 
+async fn transfer(client: &Client) -> Result<(), Box<dyn Error + Send + Sync>> {
+    type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+    fn transfer(entries: &mut Entries, amount: i64) -> Result<(), Failure> {
+        for (name, change) in [("account:alice", -amount), ("account:bob", amount)] {
+            let balance: i64 = str::from_utf8(entries[name].value().ok_or("no such account")?)?.parse()?;
+            if balance + change < 0 {
+                return Err("not enough money".into());
+            }
+            entries[name].set((balance + change).to_string());
+        }
+        Ok(())
+    }
+
+    client.transaction(["account:alice", "account:bob"]).run(|entries| transfer(entries, 30)).await?;
+    Ok(())
+}
+
+async fn sign_up(client: &Client) -> Done {
+    let sign_up = client.when("email:ada", Condition::Absent).set("email:ada", "u1").set("user:u1", "Ada");
+    match sign_up.await? {
+        Transacted::Done => println!("welcome"),
+        Transacted::NotDone(found) => println!("the address is taken: {found:?}"),
+    }
+    Ok(())
+}
+
+async fn read_balances(client: &Client) -> Result<Vec<Reading>, Box<dyn Error>> {
+    let both = client.get_many(["account:alice", "account:bob"]).consistent().await?;
+    let all = client.list("account:").consistent().await?;
+    Ok([both, all].concat())
+}
+
 async fn list_orders(client: &Client) -> Result<Vec<Bytes>, Box<dyn Error>> {
     let mut page = client.list("order:").limit(100).await?;
     let mut orders = page.keys;
@@ -206,6 +241,14 @@ fn the_examples_of_the_manual_work() {
 
         write_a_report(&client).await.unwrap();
         assert!(client.get("nightly report").await.unwrap().is_deleted());
+
+        client.set("account:alice", "100").await.unwrap();
+        client.set("account:bob", "20").await.unwrap();
+        transfer(&client).await.unwrap();
+        let balances = read_balances(&client).await.unwrap();
+        assert_eq!(Vec::from_iter(balances.iter().flat_map(Reading::values)), ["70", "50", "70", "50"]);
+        sign_up(&client).await.unwrap();
+        assert_eq!(client.get("user:u1").await.unwrap().values(), ["Ada"]);
 
         let orders = (0..250).map(|order| client.put_blind(format!("order:{order}"), "new"));
         assert!(client.batch(orders).await.iter().all(Result::is_ok));

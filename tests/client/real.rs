@@ -45,7 +45,7 @@ pub(super) async fn start(authority: &Authority, dir: &Path, node: &str, seeds: 
     Running { address: heard.recv().await.unwrap(), stop, ended }
 }
 
-async fn start_three(authority: &Authority, dir: &Path) -> [Running; 3] {
+pub(super) async fn start_three(authority: &Authority, dir: &Path) -> [Running; 3] {
     let n1 = start(authority, dir, "n1", &[]).await;
     let n2 = start(authority, dir, "n2", &[n1.address]).await;
     let n3 = start(authority, dir, "n3", &[n1.address]).await;
@@ -63,7 +63,7 @@ async fn cut(client: &Client, one: (&str, SocketAddr), others: &[(&str, SocketAd
 }
 
 /// The sum of a status counter over the three nodes.
-async fn total(client: &Client, count: &str) -> u64 {
+pub(super) async fn total(client: &Client, count: &str) -> u64 {
     let mut total = 0;
     for node in ["n1", "n2", "n3"] {
         let counts = client.status(&name(node)).await.unwrap().counts;

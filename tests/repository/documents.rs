@@ -256,9 +256,13 @@ fn the_architecture_lists_all_modules() {
 fn the_reading_order_is_short() {
     let text = read("docs/contributing/architecture.md");
     let section = text.split("\n## ").find(|section| section.starts_with("Reading order")).unwrap();
-    let files = Vec::from_iter(section.split("](../../").skip(1).filter_map(|link| link.split(')').next()));
-    let lines: usize = files.iter().map(|file| read(file).lines().count()).sum();
-    assert!((7..=14).contains(&files.len()) && lines <= 2_550, "{lines} lines in {files:#?}");
+    // The files for Dynamo, and those that go beyond it.
+    let (dynamo, beyond) = section.split_once("Starling goes beyond the paper").unwrap();
+    for (part, files_allowed, lines_max) in [(dynamo, 7..=14, 2_550), (beyond, 2..=6, 1_500)] {
+        let files = Vec::from_iter(part.split("](../../").skip(1).filter_map(|link| link.split(')').next()));
+        let lines: usize = files.iter().map(|file| read(file).lines().count()).sum();
+        assert!(files_allowed.contains(&files.len()) && lines <= lines_max, "{lines} lines in {files:#?}");
+    }
 }
 
 /// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
@@ -273,6 +277,7 @@ fn rust_examples_in_docs_are_excerpts_of_tested_files() {
         "docs/applications/client.md",
         "docs/applications/client-coordination.md",
         "docs/applications/maps.md",
+        "docs/applications/transactions.md",
         "docs/operations/peers.md",
     ] {
         let text = read(page);

@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::{
-    Applied, Change, ClusterSecret, Compact, Condition, ConditionalWrite, ContextToken, Dot, Guard,
-    MapTarget, MapWrite, OperationId, Operations, Put, PutKind, Record, VersionVector, lease_value,
+    Applied, Basis, Change, ClusterSecret, Compact, Condition, ConditionalWrite, ContextToken, Dot, Guard,
+    LockId, MapTarget, MapWrite, OperationId, Operations, Proposal, ProposedStep, Put, PutKind, Record,
+    Staged, Step, VersionVector, lease_value,
 };
 use crate::codec;
 use crate::consensus::Ballot;
@@ -118,6 +119,31 @@ fn lease_or_data(is_lease: bool) -> Record {
     Record::default().next_state(ballot, Some(&write.into()), WallTime(1_100)).0
 }
 
+/// The primary after the commit of `a=1, b=2`, and the secondary before its release.
+fn transaction() -> [Record; 2] {
+    let owner = OperationId { started: WallTime(1_000), nonce: 0xabcd_0001 };
+    let id = |key: &'static str, millis| LockId { key: key.into(), dot: dot(2, millis) };
+    let write =
+        |value: &'static str| Some(Staged { value: Some(value.into()), expires: None, is_overwrite: false });
+    let after = |record: &Record, millis, step| {
+        let step = ProposedStep { step, operation: owner, is_repetition: false, is_keyed: false };
+        let ballot = Ballot { round: dot(2, millis).at.0, actor: Actor(2) };
+        record.next_state(ballot, Some(&Proposal::Step(Box::new(step))), WallTime(millis)).0
+    };
+    let patience = std::time::Duration::from_millis(252);
+    let lock = |primary, staged| Step::Lock {
+        owner,
+        patience,
+        primary,
+        staged,
+        basis: Basis::Current,
+        waits: false,
+    };
+    let primary = after(&Record::default(), 1_100, lock(None, None));
+    let commit = Step::Commit { dot: dot(2, 1_100), write: write("1"), secondaries: vec![id("b", 1_200)] };
+    [after(&primary, 1_300, commit), after(&Record::default(), 1_200, lock(Some(id("a", 1_100)), write("2")))]
+}
+
 fn closed_register() -> Record {
     let register = register_with_late_increment();
     let (certified, epoch) = (register.hash(b"key"), GcEpoch(1));
@@ -205,6 +231,16 @@ fn records() {
             "record-closed",
             "GC has closed record-late-increments. A version vector after the tag 10 covers its sums. Since format 15.",
             closed_register(),
+        ),
+        (
+            "record-decision",
+            "A transaction has committed 1 here, and has yet to release b. The decision follows the tag 9. Since format 15.",
+            transaction()[0].clone(),
+        ),
+        (
+            "record-locked",
+            "The key b of record-decision, whose lock holds the value 2. Since format 15.",
+            transaction()[1].clone(),
         ),
         ("record-retried", "One operation with two attempts, by actors 1 and 2.", retried()),
         (

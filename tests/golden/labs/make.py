@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Makes the sample of a data format with the release that writes it; see README.md. Needs Linux and redis-cli.
 
-Usage: make.py BINARY FORMAT
+Usage: make.py BINARY FORMAT. Since format 15, the example `leave_locks` must be built too.
 """
 
 import json
@@ -136,6 +136,8 @@ def write_to_all_nodes():
         # An expiring register that has the value of a lease, but is data.
         run("put", "job-copy", "x", "--if-absent")
         load([{"key": "job-copy", "value": shell(["get job"])[0]["values"][0], **EXPIRY}])
+        # The values that these keys have once their unfinished transactions are settled.
+        shell([f"put {key}/{name} {value} w=all" for key, value in [("committed", "new"), ("aborted", "old")] for name in "ab"])
 
 
 def write_while_n4_is_down():
@@ -163,6 +165,8 @@ def read_all_keys():
     with open("expected.jsonl", "w") as file:
         for reading in readings:
             kept = ["key", "values", "expires_at_ms", "version", "fields"] + ["context"] * (reading["key"] == "fruit")
+            if str(reading["key"]).startswith("committed/"):
+                kept.remove("version")
             print(json.dumps({name: reading[name] for name in kept if name in reading}), file=file)
 
 
@@ -186,6 +190,8 @@ def main():
     read_all_keys()
     if FORMAT >= 8:
         run("backup", "backup")
+    if FORMAT >= 15:
+        subprocess.run([Path(BINARY).with_name("examples") / "leave_locks", ADDRESSES["n1"]], check=True)
     stop("n3", signal.SIGKILL)
     for name in list(processes):
         stop(name, signal.SIGTERM)
