@@ -19,6 +19,7 @@
 //! | --- | --- |
 //! | `disk` | passes disk replies and log syncs to the reads and writes that wait for them |
 //! | `coordinator` | starts operations, and delivers events to the ones in flight |
+//! | `plain_write` | starts a write that needs no Paxos |
 //! | `counters`, `maps`, `registers`, `ranges` | the operations that Dynamo does not have |
 //! | `routing` | admits a request, or forwards it to a replica |
 //! | `put`, `get` | quorum writes and reads |
@@ -39,6 +40,7 @@ mod get;
 mod harness;
 mod maps;
 pub mod operation;
+mod plain_write;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod put;

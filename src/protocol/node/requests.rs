@@ -227,9 +227,9 @@ impl Node {
                 });
             }
             Request::Node(NodeRequest::Hold(hold)) => {
-                return self.coordinate(now, client, out, |coordinator, origin, env| {
+                return self.coordinate(now, client, out, |_, origin, env| {
+                    env.writes.holds.place(hold, env.node.now.monotonic);
                     env.answer(origin, Answer::Held);
-                    coordinator.hold(hold, env);
                 });
             }
             Request::Node(NodeRequest::DirectRead(read)) => {

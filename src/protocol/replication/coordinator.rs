@@ -10,14 +10,11 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, KeyRequest, Mutation, Problem, RangeRequest, Write};
+use starling_core::wire::client::{Answer, Code, KeyRequest, Problem, RangeRequest};
 
-use super::counters::Increment;
 use super::env::{Origin, ReplicationEnv};
 use super::get::Get;
-use super::maps::MapPut;
 use super::operation::{ChosenState, Event, Operation, Progress, Successor, boxed};
-use super::put::Put;
 use super::ranges::insert::{self, BulkInsert};
 use super::ranges::listing::Listing;
 use super::ranges::watch::Poll;
@@ -31,9 +28,8 @@ use super::retries::receiver::IdempotentReceiver;
 use super::routing::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::routing::dispatch::{Dispatch, dispatch};
 use super::routing::forward::{Forward, learn_from_retry};
-use super::time;
-use super::transactions::holds::Holds;
 use super::wait::Wait;
+use super::{plain_write, time};
 
 mod transactions;
 
@@ -48,18 +44,8 @@ pub struct Coordinator {
     receiver: IdempotentReceiver,
     turns: Turns,
     admission: Admission,
-    holds: Holds<(Arrival, Write)>,
-    /// When the holds or the settler next need a tick.
-    transactions_due: Moment,
-}
-
-/// A request on one key that has been admitted.
-#[derive(Clone, Copy, Debug)]
-struct Arrival {
-    origin: Origin,
-    arrived: Moment,
-    deadline: Moment,
-    work: u64,
+    /// When the settler next needs a tick.
+    settler_due: Moment,
 }
 
 #[derive(Debug)]
@@ -126,8 +112,7 @@ impl Coordinator {
             receiver: IdempotentReceiver::default(),
             turns: Turns::default(),
             admission: Admission::default(),
-            holds: Holds::default(),
-            transactions_due: Moment::NEVER,
+            settler_due: Moment::NEVER,
         }
     }
 
@@ -223,42 +208,23 @@ impl Coordinator {
         if let (Origin::Client { .. }, KeyRequest::Write(write)) = (origin, &mut operation) {
             time::assume_estimate(write, &env.node);
         }
-        let holds = operation.as_write().map(|write| self.holds.covering(write)).unwrap_or_default();
-        self.route(Arrival { origin, arrived, deadline, work }, operation, holds, env);
-    }
-
-    /// Forwards or coordinates an admitted request. A write that this node coordinates first waits for `holds`.
-    fn route(
-        &mut self,
-        arrival: Arrival,
-        operation: KeyRequest,
-        holds: Vec<u64>,
-        env: &mut ReplicationEnv<'_>,
-    ) {
-        let Arrival { origin, arrived, deadline, work } = arrival;
         let (request, slot) = (self.next_request(), Slot::of_key(operation.key()));
         let mut turn = None;
         let operation = match (dispatch(&operation, origin, env), operation) {
             (Dispatch::Refuse(answer), _) => return env.answer(origin, *answer),
-            (Dispatch::Coordinate, KeyRequest::Write(write)) if !holds.is_empty() => {
-                return self.holds.delay((arrival, write), holds, deadline);
-            }
             (Dispatch::Forward, operation) => {
                 boxed(Forward::start(request, origin, operation, arrived..deadline, env))
             }
             (Dispatch::Coordinate, KeyRequest::Write(write)) => {
                 let attempt = Attempt { request, origin, arrived, deadline, write };
-                match (&attempt.write.mutation, attempt.write.mutation.is_conditional()) {
-                    (&Mutation::Increment { by }, _) => boxed(Increment::start(attempt, by, env)),
-                    (Mutation::Map(_), _) => boxed(MapPut::start(attempt, env)),
-                    (_, false) => boxed(Put::start(attempt, env)),
-                    (_, true) => {
-                        let write = &attempt.write;
-                        learn_from_retry(write, env);
-                        let is_free = self.turns.is_free(&write.key);
-                        turn = Some((write.key.clone(), write.operation));
-                        boxed(RegisterWrite::start(attempt, is_free, env))
-                    }
+                if attempt.write.mutation.is_conditional() {
+                    let write = &attempt.write;
+                    learn_from_retry(write, env);
+                    let is_free = self.turns.is_free(&write.key);
+                    turn = Some((write.key.clone(), write.operation));
+                    boxed(RegisterWrite::start(attempt, is_free, env))
+                } else {
+                    plain_write::start(attempt, env)
                 }
             }
             (Dispatch::Coordinate, KeyRequest::Read(read)) => boxed(Get::start(
@@ -445,7 +411,7 @@ impl Coordinator {
         for request in late {
             self.handle(request, Event::Deadline, env);
         }
-        self.release_holds(env);
+        self.settle(env);
     }
 
     /// Restarts every operation whose slot digest has changed. Acknowledgements from before and after the
@@ -510,13 +476,13 @@ impl Coordinator {
     /// When to call [`tick`](Coordinator::tick).
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
-        self.due.first().map_or(Moment::NEVER, |(due, _)| *due).min(self.transactions_due)
+        self.due.first().map_or(Moment::NEVER, |(due, _)| *due).min(self.settler_due)
     }
 
     /// The number of running operations.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.running.len() + self.holds.delayed()
+        self.running.len()
     }
 
     /// The request id of the newest operation.
@@ -528,7 +494,7 @@ impl Coordinator {
     /// Whether no operation is running.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.running.is_empty()
     }
 }
 

@@ -172,7 +172,7 @@ pub(crate) trait Operation: Debug + Send {
         false
     }
 
-    /// Whether this write has its turn, but waits for a transaction to end.
+    /// Whether this write has its turn, but waits for a transaction or a hold to end.
     fn is_parked(&self) -> bool {
         false
     }

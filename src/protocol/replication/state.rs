@@ -19,6 +19,7 @@ use self::increments::RecentIncrements;
 use self::insert_acks::PendingAcks;
 use self::keyed_reads::KeyedReads;
 use self::latency::PeerLatencies;
+use super::transactions::holds::Holds;
 use super::transactions::settler::Settler;
 use crate::disk_tracker::PendingDirectRead;
 
@@ -39,6 +40,7 @@ pub struct WriteState {
     pub insert_acks: PendingAcks,
     /// The locks that this node has seen.
     pub settler: Settler,
+    pub holds: Holds,
     pub counts: RegisterCounts,
 }
 
@@ -64,6 +66,7 @@ impl WriteState {
             keyed_reads: KeyedReads::new(now.monotonic),
             insert_acks: PendingAcks::default(),
             settler: Settler::default(),
+            holds: Holds::default(),
             counts: RegisterCounts::default(),
         }
     }

@@ -1,17 +1,15 @@
-//! Connects the coordinator to parked writes, holds and the settler.
+//! Connects the coordinator to parked writes and the settler.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::OperationId;
 use starling_core::id::RequestId;
-use starling_core::wire::client::{KeyRequest, Level, Mutation, Write};
-use starling_core::wire::transaction::Hold;
+use starling_core::wire::client::{Level, Mutation, Write};
 
-use super::{Coordinator, check_arrival};
+use super::Coordinator;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::Event;
-use crate::replication::request::refusal_of;
 
 /// The timeout of the settler's releases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,24 +24,6 @@ impl Coordinator {
         let step = self.turns.let_pass(key, passes)?;
         self.deliver(first, Event::Claimed, env);
         Some(step)
-    }
-
-    /// Places or ends a hold.
-    pub fn hold(&mut self, hold: Hold, env: &mut ReplicationEnv<'_>) {
-        self.holds.place(hold, env.node.now.monotonic);
-        self.release_holds(env);
-    }
-
-    /// Starts the writes whose holds have ended.
-    pub(super) fn release_holds(&mut self, env: &mut ReplicationEnv<'_>) {
-        for (arrival, write) in self.holds.release(env.node.now.monotonic) {
-            let write = KeyRequest::Write(write);
-            match check_arrival(write.key(), arrival.deadline, env) {
-                Ok(()) => self.route(arrival, write, Vec::new(), env),
-                Err(problem) => env.answer(arrival.origin, refusal_of(&write, problem)),
-            }
-        }
-        self.settle(env);
     }
 
     /// Sends the settler's releases. Any event may have shown it a lock, or answered one of them.
@@ -65,6 +45,6 @@ impl Coordinator {
             };
             self.admit(Origin::Settler(request), write.into(), RELEASE_TIMEOUT, env);
         }
-        self.transactions_due = env.writes.settler.due().min(self.holds.due());
+        self.settler_due = env.writes.settler.due();
     }
 }

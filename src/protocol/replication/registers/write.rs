@@ -29,6 +29,7 @@ use crate::replication::quorum::Quorum;
 use crate::replication::request::{Attempt, Failure, not_applied};
 use crate::replication::routing::forward::Forward;
 use crate::replication::time;
+use crate::replication::transactions::holds::Awaited;
 use crate::replication::wait::Wait;
 use crate::replication::writes::check::check;
 
@@ -38,6 +39,7 @@ pub(crate) struct RegisterWrite {
     stage: Stage,
     rereads: Rereads,
     polls: LockPolls,
+    holds: Awaited,
     /// The final state, to pass to the next queued write to the key.
     left: Option<ChosenState>,
 }
@@ -47,6 +49,8 @@ enum Stage {
     Queued,
     /// Waiting until this time to read a locked key again.
     Parked(Moment),
+    /// Waiting until this time to check whether the holds of consistent reads have ended.
+    Held(Moment),
     Checking(Precheck),
     Proposing(Box<Cas>),
 }
@@ -72,6 +76,7 @@ impl RegisterWrite {
             stage: Stage::Queued,
             rereads,
             polls: LockPolls::default(),
+            holds: Awaited::default(),
             left: None,
         };
         let is_done = is_its_turn && matches!(write.advance(Ok(Next::Check), env), Progress::Done);
@@ -95,7 +100,7 @@ impl RegisterWrite {
         }
         match (&mut self.stage, event) {
             (Stage::Queued, Event::Turn { state }) => on_turn(state, &self.job, env),
-            (Stage::Parked(_), Event::Claimed) => {
+            (Stage::Parked(_) | Stage::Held(_), Event::Claimed) => {
                 self.stage = Stage::Queued;
                 Ok(Next::Wait)
             }
@@ -105,7 +110,15 @@ impl RegisterWrite {
                 self.stage = Stage::Checking(precheck);
                 result
             }
-            (Stage::Queued | Stage::Parked(_), _) => Ok(Next::Wait),
+            (Stage::Held(until), Event::Deadline) => {
+                let next =
+                    self.holds.check(&self.job.attempt.write, &mut env.writes.holds, env.node.now.monotonic);
+                Ok(next.map_or(Next::Check, |at| {
+                    *until = at;
+                    Next::Wait
+                }))
+            }
+            (Stage::Queued | Stage::Parked(_) | Stage::Held(_), _) => Ok(Next::Wait),
             (Stage::Checking(precheck), event) => precheck.handle(event, &self.job, env),
             (Stage::Proposing(cas), Event::RingChanged { fresh }) => {
                 cas.proposer.on_ring_change(fresh, env);
@@ -125,10 +138,18 @@ impl RegisterWrite {
                 self.stage = Stage::Checking(precheck);
                 result
             }
-            Ok(Next::Propose(seen)) => Cas::propose(job, seen, env).map(|cas| {
-                self.stage = Stage::Proposing(Box::new(cas));
-                Next::Wait
-            }),
+            Ok(Next::Propose(seen)) => {
+                if let Some(at) =
+                    self.holds.check(&attempt.write, &mut env.writes.holds, env.node.now.monotonic)
+                {
+                    self.stage = Stage::Held(at);
+                    return Progress::Restart;
+                }
+                Cas::propose(job, seen, env).map(|cas| {
+                    self.stage = Stage::Proposing(Box::new(cas));
+                    Next::Wait
+                })
+            }
             Ok(Next::Park) => {
                 self.rereads = Rereads::new(env.node.now.monotonic, attempt.deadline);
                 self.stage = Stage::Parked(self.polls.next(&attempt.write.key, env));
@@ -205,6 +226,7 @@ impl RegisterWrite {
     fn activity(&self) -> &'static str {
         match &self.stage {
             Stage::Queued => "waiting for earlier writes to the same key",
+            Stage::Held(_) => "waiting for a consistent read of the key",
             Stage::Parked(_) => "waiting for a transaction that has locked the key",
             Stage::Checking(precheck) if precheck.wait() == Wait::LocalDisk => {
                 "waiting for the coordinator's disk"
@@ -228,7 +250,7 @@ impl Operation for RegisterWrite {
 
     fn wait(&self) -> Option<(Origin, Wait)> {
         let wait = match &self.stage {
-            Stage::Queued | Stage::Parked(_) => Wait::Contention,
+            Stage::Queued | Stage::Parked(_) | Stage::Held(_) => Wait::Contention,
             Stage::Checking(precheck) => precheck.wait(),
             Stage::Proposing(cas) => cas.proposer.wait(),
         };
@@ -238,7 +260,7 @@ impl Operation for RegisterWrite {
     fn due(&self) -> Moment {
         self.job.attempt.deadline.min(match &self.stage {
             Stage::Queued => Moment::NEVER,
-            Stage::Parked(until) => *until,
+            Stage::Parked(until) | Stage::Held(until) => *until,
             Stage::Checking(precheck) => precheck.due(),
             Stage::Proposing(cas) => cas.proposer.due(),
         })
@@ -249,11 +271,11 @@ impl Operation for RegisterWrite {
     }
 
     fn is_parked(&self) -> bool {
-        matches!(self.stage, Stage::Parked(_))
+        matches!(self.stage, Stage::Parked(_) | Stage::Held(_))
     }
 
     fn passes_parked(&self) -> bool {
-        self.job.proposal.step().is_some_and(|step| !step.waits())
+        self.job.proposal.step().is_some_and(|step| !step.waits()) && !self.holds.has_waited()
     }
 
     fn chosen_state(&mut self) -> Option<ChosenState> {
