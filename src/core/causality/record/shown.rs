@@ -33,6 +33,18 @@ impl Record {
         shown
     }
 
+    /// Like [`shown_at`](Record::shown_at), but keeps a lock or decision, and the ballots without which it is invalid.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn explained_at(&self, now: WallTime) -> Record {
+        let mut shown = self.shown_at(now);
+        if self.parts.lock.is_some() {
+            let parts = Arc::make_mut(&mut shown.parts);
+            (parts.register, parts.lock) = (self.parts.register, self.parts.lock.clone());
+        }
+        shown
+    }
+
     /// The siblings that have a value, oldest first, with duplicate values removed.
     #[must_use]
     pub fn distinct_values(&self) -> Vec<Sibling> {

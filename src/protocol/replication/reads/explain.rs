@@ -126,7 +126,7 @@ impl Explain {
             GcStatus { driver, wait: self.gc_wait.take().unwrap_or_else(silent) }
         });
         let view = |replica: &NodeId| {
-            let shown = |record: &Record| record.shown_at(env.node.node_time());
+            let shown = |record: &Record| record.explained_at(env.node.node_time());
             let reply = self.replies.iter().find(|(known, _)| known == replica);
             let reply = reply.map(|(_, reply)| reply.clone().map(|record| record.as_ref().map(shown)));
             let silent = || Err(timeout(format!("{} did not reply", name(*replica))));
