@@ -78,6 +78,8 @@ impl RequestKind {
     pub(crate) fn of_write(write: &Write) -> RequestKind {
         match &write.mutation {
             mutation if mutation.value_bytes() > LARGE_BYTES => RequestKind::LargeWrite,
+            // Its time depends on other transactions.
+            Mutation::Step(step) if step.waits() => RequestKind::Other,
             Mutation::Fetch => RequestKind::Fetch,
             mutation if mutation.is_conditional() => RequestKind::ConditionalWrite,
             _ => RequestKind::Write(write.w),

@@ -1,7 +1,7 @@
 //! Runs a batch of transactions as one, and tries again until each has a result or its caller has stopped waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +13,22 @@ use super::request::TransactionCall;
 use crate::atomic::call::Access;
 use crate::cluster::Cluster;
 use crate::error::WriteError;
+use crate::lock::lock;
 use crate::options::CommonOptions;
 use crate::retry::is_retryable;
 
 /// The first attempt asks nodes for this much patience, and a millisecond for each key.
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
 
-pub(super) async fn run(cluster: &Arc<Cluster>, mut calls: Vec<TransactionCall>) {
+/// On a slow cluster, it asks for the time of this many ballots, and one for each contended key.
+const PATIENCE_BALLOTS: usize = 8;
+
+/// `ballot_time` is the latency of the client's latest commit.
+pub(super) async fn run(
+    cluster: &Arc<Cluster>,
+    ballot_time: &Mutex<Duration>,
+    mut calls: Vec<TransactionCall>,
+) {
     let (mut contended, mut patience, mut size_max) = (BTreeSet::new(), Duration::ZERO, usize::MAX);
     loop {
         let began = cluster.now();
@@ -32,12 +41,16 @@ pub(super) async fn run(cluster: &Arc<Cluster>, mut calls: Vec<TransactionCall>)
         let keys = keys_of(batch);
         // All repetitions must commit on the same primary, to find each other's marks.
         contended.extend(batch[0].function.operation.and(keys.keys().next().cloned()));
-        patience =
-            patience.clamp(PATIENCE_MIN + Duration::from_millis(keys.len() as u64), patience_max(keys.len()));
+        let needed = *lock(ballot_time) * (PATIENCE_BALLOTS + contended.len()) as u32;
+        let least = PATIENCE_MIN + Duration::from_millis(keys.len() as u64);
+        patience = patience.max(needed).clamp(least, patience_max(keys.len()));
 
         let mut attempt =
             Attempt { cluster, keys: &keys, locks: Locks::new(cluster, patience), options, deadline };
         let result = attempt.run(batch, &contended).await;
+        if let Some(time) = attempt.locks.ballot_time {
+            *lock(ballot_time) = time;
+        }
         let mut results = Vec::new();
         match result {
             Ok(committed) => results = committed,

@@ -29,6 +29,8 @@ pub(super) struct Locks<'a> {
     pub(super) time: NodeTime,
     held: Mutex<Held>,
     stage: Stage,
+    /// How long the commit has taken.
+    pub(super) ballot_time: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -71,7 +73,15 @@ impl<'a> Locks<'a> {
     pub(super) fn new(cluster: &'a Arc<Cluster>, patience: Duration) -> Locks<'a> {
         let time = cluster.time();
         let owner = cluster.next_transaction_operation(time.at(cluster.now()));
-        Locks { cluster, owner, patience, time, held: Mutex::default(), stage: Stage::Locking }
+        Locks {
+            cluster,
+            owner,
+            patience,
+            time,
+            held: Mutex::default(),
+            stage: Stage::Locking,
+            ballot_time: None,
+        }
     }
 
     pub(super) fn primary(&self) -> Option<Bytes> {
@@ -121,8 +131,10 @@ impl<'a> Locks<'a> {
         let (repeats, is_keyed) = (keyed_operation, keyed_operation.is_some());
         let plan = Plan { repeats, is_keyed, computed_at: Some(self.time), ..self.plan(&key, step, options) };
         self.stage = Stage::InDoubt(secondaries.clone());
+        let Success { value, latency, .. } = self.send(plan).await?;
+        self.ballot_time = Some(latency);
         let committed;
-        (self.stage, committed) = match self.send(plan).await?.value {
+        (self.stage, committed) = match value {
             Stepped::Committed { has_decision: true } => (Stage::Decided(secondaries), Committed::Yes),
             Stepped::Committed { .. } if is_keyed => (Stage::InDoubt(secondaries), Committed::Earlier),
             Stepped::Committed { .. } => (Stage::Unlocked, Committed::Yes),

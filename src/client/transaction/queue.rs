@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -21,7 +22,10 @@ const BATCH_KEYS_MAX: usize = 128;
 const BATCH_CALLS_MAX: usize = 1_024;
 
 #[derive(Default)]
-pub(crate) struct TransactionQueue(Mutex<State>);
+pub(crate) struct TransactionQueue {
+    state: Mutex<State>,
+    ballot_time: Mutex<Duration>,
+}
 
 #[derive(Default)]
 struct State {
@@ -48,7 +52,7 @@ pub(crate) async fn call(
 ) -> CallResult<Ending> {
     request.check_size()?;
     let (call, caller) = Call::new(request, options);
-    let batches = lock(&queue.0).admit([call]);
+    let batches = lock(&queue.state).admit([call]);
     start(batches, cluster, queue, executor);
     caller.result(&*cluster.platform).await
 }
@@ -58,8 +62,8 @@ fn start(batches: Vec<Batch>, cluster: &Arc<Cluster>, queue: &Arc<TransactionQue
         let shared = (Arc::clone(cluster), Arc::clone(queue), Arc::clone(executor));
         let task = async move {
             let (cluster, queue, executor) = shared;
-            batch::run(&cluster, calls).await;
-            let batches = lock(&queue.0).on_settled(&keys);
+            batch::run(&cluster, &queue.ballot_time, calls).await;
+            let batches = lock(&queue.state).on_settled(&keys);
             start(batches, &cluster, &queue, &executor);
         };
         executor.spawn(cluster, Box::pin(task));
@@ -124,8 +128,6 @@ fn may_join<'a>(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use starling_core::time::Moment;
     use starling_core::wire::client::Level;
 

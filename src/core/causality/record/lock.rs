@@ -26,7 +26,7 @@ use super::register::{ballot_of, dot_of};
 use super::{ConditionalWrite, Decision, Expected, Guard, Parts, Record, Revision};
 use crate::causality::{Dot, OperationId};
 use crate::consensus::Ballot;
-use crate::time::WallTime;
+use crate::time::{Timestamp, WallTime};
 
 /// The most keys in a transaction.
 pub const TRANSACTION_KEYS_MAX: usize = 10_000;
@@ -233,7 +233,7 @@ impl Parts {
                 if self.lock.is_some() {
                     return Decision::Locked;
                 }
-                if !basis.holds(shown) {
+                if !basis.holds(shown) || self.has_ended(*owner) {
                     return Decision::Refused;
                 }
                 let secondary = |primary| LockRole::Secondary { primary, staged: staged.clone() };
@@ -257,13 +257,13 @@ impl Parts {
                 }
                 // With an idempotency key, only the decision shows the client that the commit is its own.
                 let role = LockRole::Decision { secondaries: secondaries.clone() };
-                let lock = self.lock.take().filter(|_| is_keyed || !secondaries.is_empty());
+                let lock = self.unlock(ballot).filter(|_| is_keyed || !secondaries.is_empty());
                 self.lock = lock.map(|lock| Box::new(Lock { role, ..*lock }));
                 Decision::Done(dot_of(ballot))
             }
             (Step::Release { dot, apply }, own) => {
                 if own.is_some_and(|lock| *apply || lock.decision().is_none())
-                    && let Some(lock) = self.lock.take()
+                    && let Some(lock) = self.unlock(ballot)
                     && let Some(write) = lock.staged().filter(|_| *apply)
                 {
                     self.store(ballot, &write.as_write(lock.owner), shown);
@@ -273,6 +273,21 @@ impl Parts {
                 Decision::Done(*dot)
             }
         }
+    }
+
+    /// Removes the lock, and leaves a mark without a write for its owner.
+    fn unlock(&mut self, ballot: Ballot) -> Option<Box<Lock>> {
+        let lock = self.lock.take()?;
+        if !self.has_ended(lock.owner) {
+            self.leave_mark(lock.owner, Dot { at: Timestamp::default(), ..dot_of(ballot) }, true);
+        }
+        Some(lock)
+    }
+
+    /// Whether this owner has had the lock before. Another copy of its request may have waited on another replica. If that
+    /// took the lock again, it would block the key until the patience ends, and so cause more such copies.
+    fn has_ended(&self, owner: OperationId) -> bool {
+        self.operations.of_session(owner) >= Some(owner)
     }
 
     /// Decides a commit that must not take effect now. Without its lock, it has been aborted, unless an earlier attempt

@@ -5,6 +5,7 @@ use crate::codec;
 
 mod closings;
 mod counters;
+mod locks;
 mod maps;
 mod pins;
 mod registers;
