@@ -6,6 +6,7 @@
 
 mod failover;
 mod growth;
+mod holds;
 mod lab;
 mod load;
 mod servers;
@@ -85,6 +86,8 @@ enum Command {
     Growth(growth::Arguments),
     /// Measures the latency of steady load while a node fails
     Failover(failover::Arguments),
+    /// Measures how much consistent reads slow down busy counters
+    Holds(holds::Arguments),
 }
 
 #[global_allocator]
@@ -102,6 +105,7 @@ async fn main() -> Result<(), Error> {
         return match command {
             Command::Growth(growth) => growth.run(&program),
             Command::Failover(failover) => failover.run(&program).await,
+            Command::Holds(holds) => holds.run(&program).await,
         };
     }
     let keys_min =
