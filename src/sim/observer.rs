@@ -332,6 +332,9 @@ impl Observer {
             PeerMessage::Fetch { request, key, .. } => self.hosts[host].reads.fetches(*request, key),
             PeerMessage::Replicate { request, key, .. } => self.hosts[host].reads.replicates(*request, key),
             PeerMessage::Forward { request, ask: KeyRequest::Write(write), .. } => {
+                if write.mutation.is_release() {
+                    self.hosts[host].expected_writes.released(write.operation);
+                }
                 if let Some(evidence) = self.hosts[host].expected_writes.forwarded(*request, write.operation)
                 {
                     self.report(Invariant::RepairOnlyAdds, host, &write.key, (now, now), &evidence);

@@ -90,6 +90,13 @@ impl ExpectedWrites {
         self.tallies.entry(operation).or_default().by_nodes.insert((node, request, attempt));
     }
 
+    /// The node forwards a release. If nobody has asked for that, its own settler has.
+    pub fn released(&mut self, operation: OperationId) {
+        if !self.tallies.contains_key(&operation) {
+            self.asked(operation);
+        }
+    }
+
     /// The node forwards an attempt, perhaps several times.
     pub fn forwarded(&mut self, request: RequestId, operation: OperationId) -> Option<String> {
         self.tallies.entry(operation).or_default().forwarded.insert(request);
