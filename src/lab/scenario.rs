@@ -12,7 +12,7 @@ use starling_scenario::command::{Command, WAIT_DEFAULT};
 use starling_scenario::explain::Replica;
 use starling_scenario::requests::Requests;
 use starling_scenario::script::SimFault;
-use starling_scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
+use starling_scenario::target::{ReplicaState, Reply, ScenarioTarget, TargetKind, TargetRequest};
 use starling_scenario::{Outcome, Scenario, run_on};
 
 use super::cluster::Lab;
@@ -115,12 +115,12 @@ impl ScenarioTarget for LabTarget<'_> {
         let (requests, sender, began) = (self.requests.clone(), self.sender.clone(), self.began);
         let client = self.client_for(target_request.via.as_deref());
         std::thread::spawn(move || {
-            let answer = match client {
+            let response = match client {
                 Ok(client) => block_on(requests.run(&client, target_request)),
-                Err(why) => Answer::Refused(Problem::new(Code::Connection, why)),
+                Err(why) => Answer::Refused(Problem::new(Code::Connection, why)).into(),
             };
             // The receiver is gone if the scenario was aborted.
-            let _ = sender.send((number, Reply { answer, at: began.elapsed(), attempts: 1 }));
+            let _ = sender.send((number, Reply { response, at: began.elapsed(), attempts: 1 }));
         });
     }
 
@@ -129,7 +129,7 @@ impl ScenarioTarget for LabTarget<'_> {
         self.replies.recv_timeout(until.saturating_sub(self.began.elapsed())).ok()
     }
 
-    fn contents(&mut self, _key: &[u8], _replicas: &[NodeId]) -> Option<Vec<ReplicaContent>> {
+    fn contents(&mut self, _key: &[u8], _replicas: &[NodeId]) -> Option<Vec<ReplicaState>> {
         // Querying the nodes would add messages that are not part of the scenario.
         None
     }

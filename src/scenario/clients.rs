@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_check::history::{
     Action, Basis, Ending, FinalReads, History, LostDisk, Operation, Seen, WriteId,
 };
-use starling_core::causality::{ContextToken, Record, Sibling, VersionVector};
+use starling_core::causality::{ContextToken, LockRole, Record, Sibling, Staged, VersionVector};
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
 use starling_core::wire::client::{Answer, Level, MapEdit, Mutation, Outcome, Problem, ReadAnswer, Written};
@@ -16,7 +16,10 @@ use starling_core::wire::insert::Insertion;
 use super::command::Command;
 use super::expectation::StepResult;
 use super::script::{ClientOperation, ClientRequest, ContextSource, KeyReplicas, Scenario, Step, StepAction};
-use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest, names};
+use super::target::{
+    ReplicaContent, ReplicaLock, ReplicaState, Reply, Response, ScenarioTarget, TargetOperation,
+    TargetRequest, names,
+};
 
 /// The maximum number of keys to try when searching for one with the requested replicas. With five nodes, one
 /// key in sixty matches.
@@ -237,6 +240,12 @@ impl Clients {
                     }
                 }
             }
+            ClientOperation::Transaction(transaction) => {
+                TargetOperation::Transaction(transaction.map_keys(|key_name| self.key(key_name)))
+            }
+            ClientOperation::ConsistentGet { keys } => TargetOperation::ConsistentRead {
+                keys: keys.iter().map(|key_name| self.key(key_name)).collect(),
+            },
             ClientOperation::Explain { .. } => TargetOperation::Explain { key },
             ClientOperation::Members => TargetOperation::Members,
             ClientOperation::Watch { prefix } => {
@@ -270,7 +279,15 @@ impl Clients {
         let key_name = client_request.operation.key().unwrap_or_default().to_owned();
         let client = client_request.client.as_deref();
         let key = self.key(&key_name);
-        match &reply.answer {
+        let answer = match &reply.response {
+            Response::Answer(answer) => &**answer,
+            Response::Values(found) => return self.values_by_key(found),
+            Response::ConditionFailed(found) => {
+                return StepResult { outcome: Some(Outcome::NotApplied), ..self.values_by_key(found) };
+            }
+            Response::Stopped => return StepResult { is_stopped: true, ..StepResult::default() },
+        };
+        match answer {
             // The precondition failed.
             Answer::Written(Written { found: Some(found), .. }) => StepResult {
                 outcome: Some(Outcome::NotApplied),
@@ -325,7 +342,7 @@ impl Clients {
             Answer::Explained(explanation) => {
                 let mut contents = Vec::new();
                 for replica in &explanation.replicas {
-                    let held = replica.record.as_ref().ok().map(|record| content_of(record.as_ref()));
+                    let held = replica.record.as_ref().ok().map(|record| state_of(record.as_ref()));
                     contents.push((target.name(replica.node), held));
                 }
                 let first = explanation.replicas.first().map(|replica| &replica.record);
@@ -361,6 +378,7 @@ impl Clients {
                         | ClientOperation::Increment { .. }
                         | ClientOperation::Atomic { .. }
                         | ClientOperation::MapEdit { .. }
+                        | ClientOperation::Transaction(_)
                 );
                 self.end(index, if is_write { Ending::NotApplied } else { Ending::Unavailable }, reply);
                 let problem = match other {
@@ -382,6 +400,19 @@ impl Clients {
     fn name_of_key(&self, key: &Bytes) -> String {
         let named = self.keys.iter().find(|(_, known)| *known == key).map(|(name, _)| name.clone());
         named.unwrap_or_else(|| String::from_utf8_lossy(key).into_owned())
+    }
+
+    /// The result of a request that returns the values of several keys.
+    fn values_by_key(&self, found: &BTreeMap<Bytes, Vec<Bytes>>) -> StepResult {
+        let entry = |(key, values): (&Bytes, &Vec<Bytes>)| {
+            let values = BTreeSet::from_iter(values.iter().map(|value| WriteId::label_of(value)));
+            format!("{}={}", self.name_of_key(key), Vec::from_iter(values).join("+"))
+        };
+        StepResult {
+            values: Some(found.iter().map(entry).collect()),
+            has_many_keys: true,
+            ..StepResult::default()
+        }
     }
 
     /// Formats a page of watch changes in the syntax of `expect changes`.
@@ -415,8 +446,8 @@ impl Clients {
     /// Completes a final read from all replicas.
     pub(super) fn end_final_read(&mut self, index: usize, reply: &Reply) {
         let key = self.history.operations[index].key.clone();
-        let ending = match &reply.answer {
-            Answer::Read(read) if read.available => Ending::Answered(self.seen(&key, read)),
+        let ending = match reply.answer() {
+            Some(Answer::Read(read)) if read.available => Ending::Answered(self.seen(&key, read)),
             _ => Ending::Unavailable,
         };
         if matches!(ending, Ending::Answered(_)) {
@@ -427,7 +458,7 @@ impl Clients {
 
     /// Records each replica's final record. Returns whether they are all equal.
     pub(super) fn record_replicas(&mut self, key: &Bytes, reply: &Reply) -> bool {
-        let Answer::Explained(explanation) = &reply.answer else { return false };
+        let Some(Answer::Explained(explanation)) = reply.answer() else { return false };
         let replicas: Vec<_> = explanation
             .replicas
             .iter()
@@ -561,6 +592,20 @@ fn latest_of(siblings: &[Sibling]) -> Option<String> {
 }
 
 /// Converts a record to the terms that scripts use.
+pub fn state_of(record: Option<&Record>) -> ReplicaState {
+    let staged_content = |staged: &Staged| match &staged.value {
+        Some(value) => ReplicaContent::Values(vec![WriteId::label_of(value)]),
+        None => ReplicaContent::Deletion,
+    };
+    let lock = record.and_then(Record::lock).map(|lock| match &lock.role {
+        LockRole::Primary => ReplicaLock::Primary,
+        LockRole::Secondary { staged, .. } => ReplicaLock::Secondary(staged.as_ref().map(staged_content)),
+        LockRole::Decision { .. } => ReplicaLock::Decision,
+    });
+    ReplicaState { content: content_of(record), lock }
+}
+
+/// Like [`state_of`], without the lock.
 pub fn content_of(record: Option<&Record>) -> ReplicaContent {
     let Some(record) = record else { return ReplicaContent::Nothing };
     // At time zero nothing has expired, so expired values are included.

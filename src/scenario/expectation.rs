@@ -1,11 +1,12 @@
 //! Expectations: conditions that the result of a step must meet.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use starling_core::wire::client::{Health, Outcome};
 
 use super::snapshot::Verdict;
-use super::target::{ReplicaContent, TargetKind};
+use super::target::{ReplicaContent, ReplicaLock, ReplicaState, TargetKind};
 
 /// One `expect` line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +26,10 @@ pub struct Expectation {
 pub enum Condition {
     /// The write has this outcome.
     Outcome(Outcome),
+    /// The transaction's client has stopped after its step.
+    Stopped,
+    /// The response took at least this long.
+    Waits(Duration),
     /// The read failed.
     Unavailable,
     /// The read returned exactly these values.
@@ -51,12 +56,33 @@ pub enum Condition {
     ActorsAtMost(usize),
     /// The named replica has this content.
     Holds(String, ReplicaContent),
+    /// The key is in this state on every replica that replied.
+    Lock(LockState),
     /// The listing returned exactly these keys: in this order if it is a reverse listing, and otherwise in any.
     Keys(Vec<String>),
     /// The watch reports these changes, in this order.
     Changes(Vec<String>),
     /// The queried node reports this state for the named member.
     Member(String, MemberState),
+}
+
+/// What a transaction has left on a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockState {
+    Locked,
+    Decision,
+    /// Neither a lock nor a decision.
+    Unlocked,
+}
+
+impl LockState {
+    fn of(replica: &ReplicaState) -> LockState {
+        match replica.lock {
+            Some(ReplicaLock::Primary | ReplicaLock::Secondary(_)) => LockState::Locked,
+            Some(ReplicaLock::Decision) => LockState::Decision,
+            None => LockState::Unlocked,
+        }
+    }
 }
 
 /// The state of a member, as another node sees it.
@@ -72,6 +98,10 @@ pub enum MemberState {
 pub struct StepResult {
     /// The outcome of a write.
     pub outcome: Option<Outcome>,
+    /// Whether a transaction's client has stopped after its step.
+    pub is_stopped: bool,
+    /// How long the response took.
+    pub took: Duration,
     /// Whether a request other than a write failed.
     pub unavailable: bool,
     /// The values that a read returned.
@@ -85,6 +115,8 @@ pub struct StepResult {
     pub deleted: bool,
     /// Whether the values are the entries of a map.
     pub is_map: bool,
+    /// Whether the values belong to several keys, and have the form `key=value`.
+    pub has_many_keys: bool,
     /// The replicas that acknowledged the write.
     pub acks: BTreeSet<String>,
     /// The nodes that hold a hint for the write.
@@ -92,7 +124,7 @@ pub struct StepResult {
     /// The replicas that replied to the read.
     pub replies: BTreeSet<String>,
     /// Each replica's content, or `None` if it did not reply.
-    pub contents: Vec<(String, Option<ReplicaContent>)>,
+    pub contents: Vec<(String, Option<ReplicaState>)>,
     /// Whether all replicas hold equal records.
     pub equal: bool,
     /// The number of actors in the longest context on any replica.
@@ -113,6 +145,7 @@ impl StepResult {
         match self.outcome {
             Some(Outcome::Unknown) => Verdict::Unknown,
             Some(Outcome::NotApplied) => Verdict::Failed,
+            None if self.is_stopped => Verdict::Unknown,
             None if self.unavailable => Verdict::Failed,
             Some(Outcome::Committed) | None => Verdict::Ok,
         }
@@ -137,6 +170,8 @@ impl Condition {
         let values = found.values.as_ref();
         match self {
             Condition::Outcome(outcome) => found.outcome == Some(*outcome),
+            Condition::Stopped => found.is_stopped,
+            Condition::Waits(at_least) => found.took >= *at_least,
             Condition::Unavailable => found.unavailable,
             Condition::Values(wanted) => values == Some(wanted),
             Condition::Keys(wanted) if found.is_reverse => found.keys.as_ref() == Some(wanted),
@@ -157,8 +192,12 @@ impl Condition {
                 !found.contents.is_empty() && all_told && found.equal == *wanted
             }
             Condition::ActorsAtMost(most) => !found.contents.is_empty() && found.actors <= *most,
-            Condition::Holds(node, wanted) => {
-                found.contents.iter().any(|(name, held)| name == node && held.as_ref() == Some(wanted))
+            Condition::Holds(node, wanted) => found.contents.iter().any(|(name, held)| {
+                name == node && held.as_ref().is_some_and(|held| held.content == *wanted)
+            }),
+            Condition::Lock(wanted) => {
+                let mut replies = found.contents.iter().filter_map(|(_, held)| held.as_ref()).peekable();
+                replies.peek().is_some() && replies.all(|held| LockState::of(held) == *wanted)
             }
             Condition::Member(node, member_state) => {
                 found.members.iter().any(|(name, health, reachable)| match member_state {
@@ -173,18 +212,24 @@ impl Condition {
     /// The verbs whose results this condition applies to.
     pub(super) fn verbs(&self) -> &'static [&'static str] {
         match self {
-            Condition::Outcome(_) | Condition::Acks(_) | Condition::Hinted(_) => {
-                &["put", "delete", "increment"]
+            Condition::Outcome(_) => &["put", "delete", "increment", "transaction"],
+            Condition::Stopped => &["transaction"],
+            Condition::Waits(_) => {
+                &["put", "delete", "increment", "transaction", "get", "consistent-get", "list", "watch"]
             }
+            Condition::Acks(_) | Condition::Hinted(_) => &["put", "delete", "increment"],
             Condition::Siblings(_) => &["put", "get", "delete"],
-            Condition::Unavailable => &["get", "explain", "members", "list", "watch"],
-            Condition::Values(_)
-            | Condition::Latest(_)
+            Condition::Unavailable => &["get", "consistent-get", "explain", "members", "list", "watch"],
+            Condition::Values(_) => &["get", "consistent-get", "transaction"],
+            Condition::Latest(_)
             | Condition::Expiring
             | Condition::Deleted
             | Condition::Absent
             | Condition::Replies(_) => &["get"],
-            Condition::ReplicasEqual(_) | Condition::ActorsAtMost(_) | Condition::Holds(..) => &["explain"],
+            Condition::ReplicasEqual(_)
+            | Condition::ActorsAtMost(_)
+            | Condition::Holds(..)
+            | Condition::Lock(_) => &["explain"],
             Condition::Member(..) => &["members"],
             Condition::Keys(_) => &["list"],
             Condition::Changes(_) => &["watch"],

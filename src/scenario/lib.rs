@@ -16,6 +16,7 @@
 //! * [`expectation`] compares the result of a step with the expected one.
 //! * [`run`] runs the steps on a [`target::ScenarioTarget`], using [`clients`] to send requests and
 //!   [`report_text`] to format the report.
+//! * [`requests`] runs each request with the client library, and `stop` stops a transaction's client halfway.
 //! * [`explain`] reads a key from each of its replicas, for scenarios and for the lab's prompt.
 //! * [`snapshot`] describes the cluster after a step, for the web page.
 //!
@@ -33,6 +34,7 @@ pub mod requests;
 pub mod run;
 pub mod script;
 pub mod snapshot;
+mod stop;
 pub mod target;
 pub mod zones;
 

@@ -22,12 +22,14 @@ use starling_core::units::{self, Bare, Kind};
 
 use self::requests::client_request;
 use super::command::{self, Command, VERBS};
+use super::expectation::Condition;
 use super::script::{ClientOperation, ClientRequest, KeyReplicas, Scenario, Step, StepAction, StepStart};
 use super::zones::{ZoneList, Zones};
 
 mod expectations;
 mod requests;
 mod sim_faults;
+mod transactions;
 
 /// The longest time span in a scenario.
 const SPAN_MAX: Duration = Duration::from_secs(35 * 24 * 3_600);
@@ -219,6 +221,14 @@ fn read_line(
             };
             let verb = verb_of(&step.action);
             let expectation = expectations::expectation(words, &names, first.column, line, verb)?;
+            // A replica that is asked directly reports only its values.
+            if expectation.any_of.iter().any(|condition| matches!(condition, Condition::Lock(_)))
+                && matches!(step.action, StepAction::Request(ClientRequest { via: None, .. }))
+            {
+                return Err(
+                    words.error(first.column, "only a coordinator reports locks: add via n1 to the explain")
+                );
+            }
             step.expectations.push(expectation);
         }
         _ => {
@@ -247,6 +257,9 @@ fn step(
         known if known == "map" || requests::verbs().any(|verb| verb == known) => {
             StepAction::Request(client_request(&verb, words, &names)?)
         }
+        known if transactions::VERBS.contains(&known) => {
+            StepAction::Request(transactions::request(&verb, words, &names)?)
+        }
         known if sim_faults::VERBS.contains(&known) => {
             if scenario.only_in_sim.is_none() {
                 let what = "works only in the simulator: add `only in sim` at the top";
@@ -269,6 +282,7 @@ fn step(
                 None => {
                     let known = VERBS.iter().map(|(verb, _, _)| *verb);
                     let known: Vec<&str> = requests::verbs()
+                        .chain(transactions::VERBS)
                         .chain(sim_faults::VERBS)
                         .chain(known.filter(|verb| !matches!(*verb, "status" | "stop")))
                         .collect();
@@ -349,6 +363,8 @@ fn verb_of(action: &StepAction) -> &'static str {
             ClientOperation::Delete { .. } | ClientOperation::DeletePrefix { .. } => "delete",
             ClientOperation::Increment { .. } | ClientOperation::Atomic { .. } => "increment",
             ClientOperation::Get { .. } => "get",
+            ClientOperation::Transaction(_) => "transaction",
+            ClientOperation::ConsistentGet { .. } => "consistent-get",
             ClientOperation::Explain { .. } => "explain",
             ClientOperation::Members => "members",
             ClientOperation::List { .. } => "list",

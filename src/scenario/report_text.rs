@@ -17,7 +17,7 @@ use starling_core::wire::client::{Health, Outcome};
 use super::expectation::StepResult;
 use super::script::{AtomicChange, ClientOperation, StepStart};
 use super::snapshot::health_name;
-use super::target::ReplicaContent;
+use super::target::{ReplicaContent, ReplicaLock, ReplicaState};
 
 /// Responses that are faster than this are shown without a duration. Longer durations are rounded to half a
 /// second.
@@ -69,6 +69,8 @@ pub(super) fn request(operation: &ClientOperation) -> String {
         },
         ClientOperation::Increment { number, .. } => format!("increment {number}"),
         ClientOperation::Get { .. } => "get".to_owned(),
+        ClientOperation::Transaction(_) => "transaction".to_owned(),
+        ClientOperation::ConsistentGet { .. } => "consistent-get".to_owned(),
         ClientOperation::Explain { .. } => "explain".to_owned(),
         ClientOperation::Members => "members".to_owned(),
         ClientOperation::Watch { .. } => "watch".to_owned(),
@@ -78,20 +80,23 @@ pub(super) fn request(operation: &ClientOperation) -> String {
 }
 
 /// The result of a request, and how long it took.
-pub(super) fn answer(found: &StepResult, took: Duration) -> String {
+pub(super) fn answer(found: &StepResult) -> String {
     let mut text = if let Some(outcome) = found.outcome {
         written(outcome, found)
+    } else if found.is_stopped {
+        "the client has stopped".to_owned()
     } else if let Some(values) = &found.values {
         match values.len() {
             0 if found.deleted => "no value: it was deleted".to_owned(),
             0 => "no value".to_owned(),
             _ if found.is_map => format!("{{{}}}", quoted(values.iter())),
+            _ if found.has_many_keys => quoted(values.iter()),
             1 => quoted(values.iter()),
             count => format!("{count} values: {}", quoted(values.iter())),
         }
     } else if !found.contents.is_empty() {
-        let show = |(name, held): &(String, Option<ReplicaContent>)| match held {
-            Some(held) => format!("{name} {}", content(held)),
+        let show = |(name, held): &(String, Option<ReplicaState>)| match held {
+            Some(held) => format!("{name} {}", state(held)),
             None => format!("{name} did not reply"),
         };
         let mut contents = found.contents.iter().map(show).collect::<Vec<_>>().join(" | ");
@@ -111,8 +116,8 @@ pub(super) fn answer(found: &StepResult, took: Duration) -> String {
     } else {
         format!("unavailable{}", because(found).replace(" (unavailable)", ""))
     };
-    if took >= PROMPT_ANSWER_MAX {
-        text += &format!(", after {} s", halves(took));
+    if found.took >= PROMPT_ANSWER_MAX {
+        text += &format!(", after {} s", halves(found.took));
     }
     text
 }
@@ -135,6 +140,7 @@ fn written(outcome: Outcome, found: &StepResult) -> String {
         Outcome::Unknown => format!("unknown{}; on disk at {}", because(found), found.acks.len()),
         Outcome::NotApplied if let Some(values) = &found.values => match values.is_empty() {
             true => "not applied: the key has no value".to_owned(),
+            false if found.has_many_keys => format!("not applied: found {}", quoted(values.iter())),
             false => format!("not applied: the key holds {}", quoted(values.iter())),
         },
         Outcome::NotApplied => format!("not applied{}", because(found)),
@@ -150,7 +156,18 @@ fn quoted<'a>(values: impl Iterator<Item = &'a String>) -> String {
 }
 
 /// Formats a replica's copy of a key.
-pub(super) fn content(held: &ReplicaContent) -> String {
+pub(super) fn state(held: &ReplicaState) -> String {
+    let values = content(&held.content);
+    match &held.lock {
+        None => values,
+        Some(ReplicaLock::Primary) => format!("{values} (primary lock)"),
+        Some(ReplicaLock::Secondary(None)) => format!("{values} (lock)"),
+        Some(ReplicaLock::Secondary(Some(staged))) => format!("{values} (lock, staged {})", content(staged)),
+        Some(ReplicaLock::Decision) => format!("{values} (decision)"),
+    }
+}
+
+fn content(held: &ReplicaContent) -> String {
     match held {
         ReplicaContent::Nothing => "nothing".to_owned(),
         ReplicaContent::Deletion => "deletion".to_owned(),

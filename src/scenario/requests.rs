@@ -1,25 +1,33 @@
 //! Runs a scenario's requests with the client library, on both kinds of target.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use starling_client::{AskError, AtomicKey, Client, Put, ReadError, WriteError};
+use bytes::Bytes;
+use futures_lite::future;
+use starling_client::{AskError, AtomicKey, Client, Name, Put, ReadError, Transacted, WriteError};
 use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
 use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome, Problem, Written};
 
 use super::explain::read_replicas;
-use super::script::{AtomicChange, AtomicUpdates, Repeat};
-use super::target::{TargetOperation, TargetRequest};
+use super::script::{AtomicChange, AtomicUpdates, Repeat, Transaction};
+use super::stop::StoppingClient;
+use super::target::{Response, TargetOperation, TargetRequest};
 
 /// Runs the requests of one scenario. Clones share the operation id of each idempotency key.
 #[derive(Clone, Debug, Default)]
-pub struct Requests(Arc<Mutex<BTreeMap<String, OperationId>>>);
+pub struct Requests {
+    operations: Arc<Mutex<BTreeMap<String, OperationId>>>,
+    /// Counts the clients that stop, to give each its own random numbers.
+    stopping_clients: Arc<AtomicU64>,
+}
 
 impl Requests {
     /// Runs a request with all its retries. `client` must already be pinned to the request's `via`.
-    pub async fn run(&self, client: &Client, request: TargetRequest) -> Answer {
+    pub async fn run(&self, client: &Client, request: TargetRequest) -> Response {
         let deadline = request.deadline;
         let send = async |write: Put, w, sloppy| {
             let write = if sloppy { write.sloppy() } else { write };
@@ -28,7 +36,7 @@ impl Requests {
         let write = |key, mutation, ttl: Option<Duration>| {
             ttl.into_iter().fold(client.write(key, mutation), Put::ttl)
         };
-        match request.operation {
+        let answer = match request.operation {
             TargetOperation::Write { key, mutation, ttl, w, sloppy } => {
                 send(write(key, mutation, ttl), w, sloppy).await
             }
@@ -50,6 +58,19 @@ impl Requests {
                 let agreed =
                     client.get_from(&key, beside.as_slice(), atomic != Some(false), &from, deadline).await;
                 agreed.map_or_else(|| Answer::Refused(Problem::new(Code::Unavailable, why)), Answer::Read)
+            }
+            TargetOperation::Transaction(transaction) => {
+                return self.transact_or_stop(client, transaction, request.via, deadline).await;
+            }
+            TargetOperation::ConsistentRead { keys } => {
+                match client.get_many(keys).deadline(deadline).consistent().await {
+                    Ok(readings) => {
+                        let values =
+                            readings.iter().map(|reading| (reading.key().clone(), reading.values().to_vec()));
+                        return Response::Values(values.collect());
+                    }
+                    Err(error) => unread(error),
+                }
             }
             TargetOperation::Explain { key } => {
                 client.explain(&key).await.map_or_else(unanswered, Answer::Explained)
@@ -76,7 +97,43 @@ impl Requests {
                     Answer::Keys(ListedKeys { keys: page.keys, undecided: Vec::new(), through: page.next })
                 })
             }
-        }
+        };
+        answer.into()
+    }
+
+    /// Runs a transaction. If it is to stop after a step, it gets a client of its own.
+    async fn transact_or_stop(
+        &self,
+        client: &Client,
+        transaction: Transaction<Bytes>,
+        via: Option<String>,
+        deadline: Duration,
+    ) -> Response {
+        let Some(after) = transaction.stop_after else {
+            return transact(client, transaction, deadline).await;
+        };
+        let rng = Rng::from_number(self.stopping_clients.fetch_add(1, Ordering::Relaxed)).fork();
+        let via = via.and_then(|name| Name::new(name).ok());
+        let stopping = match StoppingClient::connect(client, via, after, rng).await {
+            Ok(stopping) => stopping,
+            Err(error) => return Answer::Refused(Problem::new(Code::Connection, error.to_string())).into(),
+        };
+        let stopped = async {
+            stopping.stopped().await;
+            Response::Stopped
+        };
+        let finished = async {
+            let timeout = client.platform().sleep(deadline);
+            let response = transact(&stopping.client, transaction, deadline).await;
+            // After the commit, the client responds first, and then releases its locks in the background.
+            if !matches!(response, Response::ConditionFailed(_)) {
+                timeout.await;
+            }
+            response
+        };
+        let response = future::or(stopped, finished).await;
+        stopping.client.close().await;
+        response
     }
 
     /// Runs a write as often as `repeat` says, and stops at the first failure.
@@ -111,8 +168,7 @@ impl Requests {
             };
             match result {
                 Ok(()) => {}
-                Err(WriteError::NotApplied { problem }) => return Answer::Refused(problem),
-                Err(WriteError::Unknown(unknown)) => return written(Outcome::Unknown, Some(unknown.problem)),
+                Err(error) => return unwritten(error),
             }
         }
         written(Outcome::Committed, None)
@@ -120,9 +176,36 @@ impl Requests {
 
     /// The operation id of an idempotency key. The operation starts when the key is first used.
     fn operation(&self, client: &Client, name: String) -> OperationId {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
         let nonce = Rng::from_number(known.len() as u64).bits();
         *known.entry(name).or_insert(OperationId { started: client.node_time(), nonce })
+    }
+}
+
+async fn transact(client: &Client, transaction: Transaction<Bytes>, deadline: Duration) -> Response {
+    let mut conditions = transaction.conditions.into_iter();
+    let Some((key, condition)) = conditions.next() else {
+        return Answer::Refused(Problem::new(Code::BadRequest, "a transaction needs a condition")).into();
+    };
+    let when =
+        conditions.fold(client.when(key, condition), |when, (key, condition)| when.and(key, condition));
+    let when = transaction.writes.into_iter().fold(when, |when, (key, value)| match value {
+        Some(value) => when.set(key, value),
+        None => when.delete(key),
+    });
+    match when.deadline(deadline).await {
+        Ok(Transacted::Done) => written(Outcome::Committed, None).into(),
+        Ok(Transacted::NotDone(found)) => {
+            Response::ConditionFailed(found.into_iter().map(|(key, found)| (key, found.values)).collect())
+        }
+        Err(error) => unwritten(error).into(),
+    }
+}
+
+fn unwritten(error: WriteError) -> Answer {
+    match error {
+        WriteError::NotApplied { problem } => Answer::Refused(problem),
+        WriteError::Unknown(unknown) => written(Outcome::Unknown, Some(unknown.problem)),
     }
 }
 

@@ -13,7 +13,7 @@ use super::expectation::StepResult;
 use super::report_text;
 use super::script::{Scenario, Step, StepAction, StepStart};
 use super::snapshot::{Operation, OperationEnding};
-use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest};
+use super::target::{ReplicaContent, ReplicaState, Reply, ScenarioTarget, TargetOperation, TargetRequest};
 
 /// How long a key's replicas may take to converge after the last step.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(30);
@@ -113,7 +113,7 @@ struct ScenarioRun<'a> {
     /// The names of the keys whose changes are reported, most recently used last.
     watched: VecDeque<String>,
     /// The last reported replica contents of each key, by its name in the script.
-    shown: BTreeMap<String, Vec<ReplicaContent>>,
+    shown: BTreeMap<String, Vec<ReplicaState>>,
     /// The number of requests in flight.
     open: usize,
 }
@@ -163,7 +163,7 @@ impl ScenarioRun<'_> {
         }
         self.report_disk_changes();
         self.target.before_step(number, self.clients.keys());
-        if let Some(key_name) = step.action.key() {
+        for key_name in step.action.keys() {
             self.watched.retain(|other| other != key_name);
             self.watched.push_back(key_name.to_owned());
             self.watched.drain(..self.watched.len().saturating_sub(WATCHED_KEYS_MAX));
@@ -230,15 +230,16 @@ impl ScenarioRun<'_> {
         let Some((number, reply)) = self.target.next_reply(until) else { return false };
         let result = self.clients.answered(number, &reply, self.target);
         self.open = self.open.saturating_sub(1);
-        self.check_expectations(number, &result, &reply);
+        self.check_expectations(number, result, &reply);
         true
     }
 
-    fn check_expectations(&mut self, number: usize, result: &StepResult, reply: &Reply) {
+    fn check_expectations(&mut self, number: usize, result: StepResult, reply: &Reply) {
         let kind = self.target.kind();
         let Some(report) = self.reports.iter_mut().find(|report| report.number == number) else { return };
         report.is_open = false;
-        let answer = report_text::answer(result, reply.at.saturating_sub(report.began));
+        let result = &StepResult { took: reply.at.saturating_sub(report.began), ..result };
+        let answer = report_text::answer(result);
         report.lines.push(report_text::detail("->", &answer));
         if let Some(operation) = self.outcome.operations.get_mut(&number) {
             operation.ending = Some(OperationEnding {
@@ -268,14 +269,14 @@ impl ScenarioRun<'_> {
             let key = self.clients.key(key_name);
             let replicas = self.target.replicas_of(&key);
             let Some(contents) = self.target.contents(&key, &replicas) else { break };
-            let nothing_yet = || vec![ReplicaContent::Nothing; replicas.len()];
+            let nothing_yet = || vec![ReplicaContent::Nothing.into(); replicas.len()];
             let before = self.shown.entry(key_name.clone()).or_insert_with(nothing_yet);
             if *before == contents {
                 continue;
             }
             before.clone_from(&contents);
-            let show = |(replica, held): (&starling_core::id::NodeId, &ReplicaContent)| {
-                format!("{} {}", self.target.name(*replica), report_text::content(held))
+            let show = |(replica, held): (&starling_core::id::NodeId, &ReplicaState)| {
+                format!("{} {}", self.target.name(*replica), report_text::state(held))
             };
             let all: Vec<String> = replicas.iter().zip(&contents).map(show).collect();
             lines.push(report_text::detail(key_name, &all.join(" | ")));
@@ -346,10 +347,10 @@ impl ScenarioRun<'_> {
                 let final_reads = self.clients.history.final_reads.get(key);
                 let record =
                     final_reads.and_then(|final_reads| final_reads.replicas.first()?.1.clone()).flatten();
-                let held = super::clients::content_of(record.as_ref());
+                let held = super::clients::state_of(record.as_ref());
                 return self.write_line(&report_text::detail(
                     key_name,
-                    &format!("all replicas: {}", report_text::content(&held)),
+                    &format!("all replicas: {}", report_text::state(&held)),
                 ));
             }
             if self.target.now() > deadline {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_core::causality::Condition;
 use starling_core::id::NodeId;
 use starling_core::ring::replicas::Replicas;
@@ -201,6 +202,11 @@ pub enum ClientOperation {
         /// Another key in the same direct read.
         beside: Option<String>,
     },
+    Transaction(Transaction<String>),
+    /// Reads a state that all of these keys had at one instant.
+    ConsistentGet {
+        keys: Vec<String>,
+    },
     /// Fetches each replica's record.
     Explain {
         key: String,
@@ -221,6 +227,47 @@ pub enum ClientOperation {
     DeletePrefix {
         prefix: String,
     },
+}
+
+/// Writes that take effect together if all conditions hold. `K` is a key, or its name in the script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transaction<K> {
+    /// At least one.
+    pub conditions: Vec<(K, Condition)>,
+    /// `None` deletes the key.
+    pub writes: Vec<(K, Option<Bytes>)>,
+    pub stop_after: Option<StopAfter>,
+}
+
+/// The last step that a transaction's client completes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopAfter {
+    /// The lock of the primary.
+    Primary,
+    /// All locks.
+    Locks,
+    Commit,
+    /// The release of the secondaries, which leaves only the decision.
+    Secondaries,
+}
+
+impl<K> Transaction<K> {
+    /// The keys of the conditions, and then those of the writes.
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
+        self.conditions.iter().map(|(key, _)| key).chain(self.writes.iter().map(|(key, _)| key))
+    }
+
+    pub(super) fn map_keys<L>(&self, map: impl Fn(&K) -> L) -> Transaction<L> {
+        Transaction {
+            conditions: self
+                .conditions
+                .iter()
+                .map(|(key, condition)| (map(key), condition.clone()))
+                .collect(),
+            writes: self.writes.iter().map(|(key, value)| (map(key), value.clone())).collect(),
+            stop_after: self.stop_after,
+        }
+    }
 }
 
 /// One client's atomic updates of a key, one after the other.
@@ -310,8 +357,9 @@ impl Scenario {
         })
     }
 
-    /// The names of the keys that a step increments, edits as a map, deletes by prefix, or writes conditionally or
-    /// repeatedly. The checkers skip these keys, because they track only plain puts and who has read them.
+    /// The names of the keys that a step increments, edits as a map, deletes by prefix, names in a transaction, or
+    /// writes conditionally or repeatedly. The checkers skip these keys, because they track only plain puts and who has read
+    /// them.
     #[must_use]
     pub fn unchecked_keys(&self) -> BTreeSet<&str> {
         let is_special = |step: &&Step| {
@@ -324,6 +372,7 @@ impl Scenario {
                     ClientOperation::Increment { .. }
                         | ClientOperation::Atomic { .. }
                         | ClientOperation::MapEdit { .. }
+                        | ClientOperation::Transaction(_)
                         | ClientOperation::Put { condition: Some(_), .. }
                         | ClientOperation::Delete { condition: Some(_), .. }
                 )
@@ -337,7 +386,7 @@ impl Scenario {
                 )
             })
         };
-        let special = self.steps.iter().filter(is_special).filter_map(|step| step.action.key());
+        let special = self.steps.iter().filter(is_special).flat_map(|step| step.action.keys());
         special.chain(self.used_keys().into_iter().filter(is_deleted_by_prefix)).collect()
     }
 
@@ -350,7 +399,7 @@ impl Scenario {
             }
             _ => None,
         });
-        self.steps.iter().filter_map(|step| step.action.key()).chain(beside).collect()
+        self.steps.iter().flat_map(|step| step.action.keys()).chain(beside).collect()
     }
 }
 
@@ -363,7 +412,22 @@ impl ClientRequest {
 }
 
 impl StepAction {
-    /// The key that the step acts on, if any.
+    /// All keys that the step acts on.
+    #[must_use]
+    pub fn keys(&self) -> Vec<&str> {
+        match self {
+            StepAction::Request(ClientRequest {
+                operation: ClientOperation::Transaction(transaction),
+                ..
+            }) => transaction.keys().map(String::as_str).collect(),
+            StepAction::Request(ClientRequest {
+                operation: ClientOperation::ConsistentGet { keys }, ..
+            }) => keys.iter().map(String::as_str).collect(),
+            _ => Vec::from_iter(self.key()),
+        }
+    }
+
+    /// The first key that the step acts on, if any.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         match self {
@@ -375,7 +439,7 @@ impl StepAction {
 }
 
 impl ClientOperation {
-    /// The key that the operation acts on, if any.
+    /// The first key that the operation acts on, if any.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         match self {
@@ -386,6 +450,8 @@ impl ClientOperation {
             | ClientOperation::MapEdit { key, .. }
             | ClientOperation::Get { key, .. }
             | ClientOperation::Explain { key } => Some(key),
+            ClientOperation::Transaction(transaction) => transaction.keys().next().map(String::as_str),
+            ClientOperation::ConsistentGet { keys } => keys.first().map(String::as_str),
             ClientOperation::Members
             | ClientOperation::List { .. }
             | ClientOperation::Watch { .. }

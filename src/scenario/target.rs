@@ -10,7 +10,7 @@ use starling_core::wire::client::{Answer, Level, Mutation, PollChanges};
 
 use super::command::Command;
 use super::explain::Replica;
-use super::script::{AtomicUpdates, Repeat, SimFault};
+use super::script::{AtomicUpdates, Repeat, SimFault, Transaction};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetKind {
@@ -51,11 +51,24 @@ pub enum TargetOperation {
         sloppy: bool,
     },
     /// A put that replaces whatever the key holds.
-    Set { key: Bytes, mutation: Mutation, ttl: Option<Duration>, w: Level, sloppy: bool },
+    Set {
+        key: Bytes,
+        mutation: Mutation,
+        ttl: Option<Duration>,
+        w: Level,
+        sloppy: bool,
+    },
     /// The response is that of the last update, or of the first that fails.
-    AtomicUpdates { key: Bytes, updates: AtomicUpdates },
+    AtomicUpdates {
+        key: Bytes,
+        updates: AtomicUpdates,
+    },
     /// A bulk insert of one key.
-    Insert { key: Bytes, mutation: Mutation, w: Level },
+    Insert {
+        key: Bytes,
+        mutation: Mutation,
+        w: Level,
+    },
     Read {
         key: Bytes,
         r: Level,
@@ -71,22 +84,37 @@ pub enum TargetOperation {
         /// Another key in the same messages, whose result is dropped.
         beside: Option<Bytes>,
     },
+    Transaction(Transaction<Bytes>),
+    ConsistentRead {
+        keys: Vec<Bytes>,
+    },
     /// Fetches each replica's record through a coordinator.
-    Explain { key: Bytes },
+    Explain {
+        key: Bytes,
+    },
     /// Fetches each replica's record directly.
-    ReadReplicas { key: Bytes, replicas: Vec<Replica> },
+    ReadReplicas {
+        key: Bytes,
+        replicas: Vec<Replica>,
+    },
     /// Fetches the node's membership view.
     Members,
     /// Polls for the next changes.
     Watch(PollChanges),
     /// Lists up to a thousand keys.
-    List { prefix: Bytes, r: Level, reverse: bool },
+    List {
+        prefix: Bytes,
+        r: Level,
+        reverse: bool,
+    },
     /// Deletes the keys with this prefix.
-    DeletePrefix { prefix: Bytes },
+    DeletePrefix {
+        prefix: Bytes,
+    },
 }
 
 impl TargetOperation {
-    /// The key or prefix that the operation concerns; empty if there is none.
+    /// The first key or the prefix that the operation concerns; empty if there is none.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         match self {
@@ -101,6 +129,8 @@ impl TargetOperation {
             | TargetOperation::Watch(PollChanges { prefix: key, .. })
             | TargetOperation::DeletePrefix { prefix: key }
             | TargetOperation::List { prefix: key, .. } => key,
+            TargetOperation::Transaction(transaction) => transaction.keys().next().map_or(&[], |key| key),
+            TargetOperation::ConsistentRead { keys } => keys.first().map_or(&[], |key| key),
             TargetOperation::Members => &[],
         }
     }
@@ -109,14 +139,62 @@ impl TargetOperation {
 /// The response to a request.
 #[derive(Clone, Debug)]
 pub struct Reply {
-    /// The result across all attempts: a write is *not applied* only if every attempt was rejected.
-    pub answer: Answer,
+    pub response: Response,
     /// When it arrived, measured from the start of the scenario.
     pub at: Duration,
     pub attempts: u32,
 }
 
+/// The result across all attempts: a write is *not applied* only if every attempt was rejected.
+#[derive(Clone, Debug)]
+pub enum Response {
+    /// A result that a node could have sent.
+    Answer(Box<Answer>),
+    /// The values of each key of a consistent read.
+    Values(BTreeMap<Bytes, Vec<Bytes>>),
+    /// The values of each key with a condition, after one of a transaction's conditions has failed.
+    ConditionFailed(BTreeMap<Bytes, Vec<Bytes>>),
+    /// A transaction's client has stopped after its step.
+    Stopped,
+}
+
+impl From<Answer> for Response {
+    fn from(answer: Answer) -> Response {
+        Response::Answer(Box::new(answer))
+    }
+}
+
+impl Reply {
+    /// The response, if a node could have sent it.
+    #[must_use]
+    pub fn answer(&self) -> Option<&Answer> {
+        if let Response::Answer(answer) = &self.response { Some(answer) } else { None }
+    }
+}
+
 /// A replica's copy of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaState {
+    pub content: ReplicaContent,
+    pub lock: Option<ReplicaLock>,
+}
+
+impl From<ReplicaContent> for ReplicaState {
+    fn from(content: ReplicaContent) -> ReplicaState {
+        ReplicaState { content, lock: None }
+    }
+}
+
+/// A transaction's lock or decision on a replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaLock {
+    Primary,
+    /// With its staged write, if it has one.
+    Secondary(Option<ReplicaContent>),
+    Decision,
+}
+
+/// The values of a replica's copy of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaContent {
     /// No record.
@@ -159,7 +237,7 @@ pub trait ScenarioTarget {
     fn next_reply(&mut self, until: Option<Duration>) -> Option<(usize, Reply)>;
 
     /// The key's contents on these nodes' disks, or `None` if the target cannot inspect disks.
-    fn contents(&mut self, key: &[u8], replicas: &[NodeId]) -> Option<Vec<ReplicaContent>>;
+    fn contents(&mut self, key: &[u8], replicas: &[NodeId]) -> Option<Vec<ReplicaState>>;
 
     /// Called just before the step with this number starts. The number after the last step means the final
     /// checks. `keys` maps the script's key names to actual keys.

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use starling_core::units::Kind;
 use starling_core::wire::client::{Health, Outcome};
 
-use super::super::expectation::{Condition, Expectation, MemberState};
+use super::super::expectation::{Condition, Expectation, LockState, MemberState};
 use super::super::target::{ReplicaContent, TargetKind};
-use super::{Parsed, Word, Words, ordered_words_until_or, verb_start, without_comment, words_until_or};
+use super::{Parsed, Word, Words, ordered_words_until_or, span, verb_start, without_comment, words_until_or};
 
 /// The valid conditions, for error messages.
 const KNOWN: &str = "committed, unknown, not applied, unavailable, values, latest, siblings, deleted, \
                      absent, expiring, acks, hinted, replies, replicas equal, replicas differ, keys, \
-                     changes, at most 11 actors, or a node's content or state (n1 holds apple, n2 down)";
+                     changes, stopped, locked, decision, unlocked, waits 100ms, at most 11 actors, \
+                     or a node's content or state (n1 holds apple, n2 down)";
 
 /// Parses the words after `expect`.
 pub(super) fn expectation(
@@ -80,6 +82,14 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
             let word = words.word("a number")?;
             let count = word.text.parse().map_err(|_| words.wrong(&word, "is not a number"))?;
             Condition::Siblings(count)
+        }
+        "stopped" => Condition::Stopped,
+        "locked" => Condition::Lock(LockState::Locked),
+        "decision" => Condition::Lock(LockState::Decision),
+        "unlocked" => Condition::Lock(LockState::Unlocked),
+        "waits" => {
+            let word = words.quantity(Kind::Span, "a time such as 100ms")?;
+            Condition::Waits(span(&word.text).map_err(|message| words.error(word.column, &message))?)
         }
         "expiring" => Condition::Expiring,
         "deleted" => Condition::Deleted,

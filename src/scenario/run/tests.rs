@@ -72,14 +72,17 @@ impl ScenarioTarget for Forgetful {
                 fields: Vec::new(),
             }),
         };
-        self.0.push_back((number, Reply { answer, at: Duration::from_millis(1), attempts: 1 }));
+        self.0.push_back((
+            number,
+            Reply { response: answer.into(), at: Duration::from_millis(1), attempts: 1 },
+        ));
     }
 
     fn next_reply(&mut self, _until: Option<Duration>) -> Option<(usize, Reply)> {
         self.0.pop_front()
     }
 
-    fn contents(&mut self, _key: &[u8], _replicas: &[NodeId]) -> Option<Vec<ReplicaContent>> {
+    fn contents(&mut self, _key: &[u8], _replicas: &[NodeId]) -> Option<Vec<ReplicaState>> {
         None
     }
 

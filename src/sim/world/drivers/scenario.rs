@@ -24,7 +24,9 @@ use starling_scenario::explain::Replica;
 use starling_scenario::link_faults::LinkFaults;
 use starling_scenario::requests::Requests;
 use starling_scenario::script::{DiskState, SimFault};
-use starling_scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
+use starling_scenario::target::{
+    ReplicaContent, ReplicaState, Reply, ScenarioTarget, TargetKind, TargetRequest,
+};
 use starling_scenario::zones::Zones;
 use starling_scenario::{Outcome, Scenario, clients, run_on};
 use starling_storage::op::Stored;
@@ -440,13 +442,13 @@ impl ScenarioTarget for SimTarget {
         });
         let (requests, replies, began) = (self.requests.clone(), Rc::clone(&self.replies), self.began);
         self.world.clients.workload.executor.spawn(async move {
-            let (answer, attempts) = match connector.connect().await {
+            let (response, attempts) = match connector.connect().await {
                 Ok(sim) => (requests.run(&sim.client, request).await, sim.platform.take_requests()),
-                Err(error) => (Answer::Refused(Problem::new(Code::Connection, error.to_string())), 0),
+                Err(error) => (Answer::Refused(Problem::new(Code::Connection, error.to_string())).into(), 0),
             };
             replies
                 .borrow_mut()
-                .push_back((number, Reply { answer, at: connector.now().since(began), attempts }));
+                .push_back((number, Reply { response, at: connector.now().since(began), attempts }));
         });
         self.world.flush_clients();
     }
@@ -458,13 +460,13 @@ impl ScenarioTarget for SimTarget {
         self.replies.borrow_mut().pop_front()
     }
 
-    fn contents(&mut self, key: &[u8], replicas: &[NodeId]) -> Option<Vec<ReplicaContent>> {
+    fn contents(&mut self, key: &[u8], replicas: &[NodeId]) -> Option<Vec<ReplicaState>> {
         let (slot, key) = (Slot::of_key(key), Bytes::copy_from_slice(key));
         let hosts = self.world.cluster.hosts.indexes_of(replicas);
         let held = |host: usize| match self.world.cluster.hosts[host].disk.look(slot, &key) {
-            Some(Stored::Present(record)) => clients::content_of(Some(&record)),
-            Some(_) => ReplicaContent::Nothing,
-            None => ReplicaContent::Down,
+            Some(Stored::Present(record)) => clients::state_of(Some(&record)),
+            Some(_) => ReplicaContent::Nothing.into(),
+            None => ReplicaContent::Down.into(),
         };
         Some(hosts.into_iter().map(held).collect())
     }

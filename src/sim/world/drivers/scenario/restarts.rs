@@ -31,7 +31,7 @@ impl SimTarget {
             operation: request,
         };
         self.send(number, target_request);
-        self.next_reply(None).unwrap().1.answer
+        self.next_reply(None).unwrap().1.answer().unwrap().clone()
     }
 
     /// Reads the key and writes it with the context of the read.

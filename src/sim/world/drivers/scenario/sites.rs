@@ -52,7 +52,7 @@ impl Sites {
         );
         self.requests += 1;
         let (_, reply) = self.target.next_reply(None).unwrap();
-        match &reply.answer {
+        match reply.answer().unwrap() {
             Answer::Read(read) if read.available => {}
             Answer::Written(written) if written.outcome == WriteOutcome::Committed => {}
             other => panic!("{other:?}"),
