@@ -10,8 +10,14 @@ use starling::scenario::Scenario;
 use crate::program::Place;
 
 /// The scenarios that always run on a lab: short ones with a variety of faults.
-const ON_A_LAB: [&str; 5] =
-    ["join", "w_one_promises_little", "coordinator_crash", "stale_context", "sloppy_quorum"];
+const ON_A_LAB: [&str; 6] = [
+    "join",
+    "w_one_promises_little",
+    "coordinator_crash",
+    "stale_context",
+    "sloppy_quorum",
+    "two_phase_commit",
+];
 
 /// How many labs run concurrently.
 const LABS: usize = 2;
