@@ -164,7 +164,7 @@ fn a_cycle_is_found_even_if_it_only_connects_folders() {
 fn puts_and_gets_need_no_counters_maps_or_registers() {
     let folders = between_folders(&imports("protocol::replication"));
     for special in ["counters", "maps", "registers"].map(replication) {
-        assert!(folders[&replication("coordinator")].contains(&special));
+        assert!(reachable(&folders, &replication("coordinator")).contains(&special));
         for plain in ["put", "get", "round"] {
             assert!(
                 !reachable(&folders, &replication(plain)).contains(&special),
