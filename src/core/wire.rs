@@ -14,6 +14,7 @@ pub mod client;
 pub mod client_fault;
 pub mod client_frame;
 pub mod count;
+pub mod decisions;
 pub mod digest_read;
 pub mod direct_read;
 pub mod explanation;

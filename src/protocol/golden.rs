@@ -97,6 +97,7 @@ fn slot_entries_and_keys_keep_their_bytes() {
         MetaKey::ForgottenVotes,
         MetaKey::GainedSlots,
         MetaKey::Newcomer,
+        MetaKey::HasDecisions,
     ];
     check("keys", keys);
 }

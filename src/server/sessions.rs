@@ -166,7 +166,9 @@ fn required_role(request: &Request) -> Role {
     match request {
         Request::Key(KeyRequest::Write(_)) | Request::Range(RangeRequest::Insert(_)) => Role::Writer,
         Request::Key(KeyRequest::Read(_) | KeyRequest::Explain { .. })
-        | Request::Range(RangeRequest::ListKeys(_) | RangeRequest::PollChanges(_)) => Role::Reader,
+        | Request::Range(
+            RangeRequest::ListKeys(_) | RangeRequest::PollChanges(_) | RangeRequest::PollDecisions(_),
+        ) => Role::Reader,
         Request::Node(request) => match request {
             NodeRequest::Ring(request) if request.is_question() => Role::Reader,
             NodeRequest::Ring(_) => Role::Admin,
@@ -198,6 +200,7 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
         Request::Range(request) => match request {
             RangeRequest::Insert(insert) => insert.entries.iter().all(|(key, _)| scope.contains(key)),
             RangeRequest::PollChanges(poll) => scope.contains(&poll.prefix),
+            RangeRequest::PollDecisions(poll) => scope.contains(&poll.prefix),
             RangeRequest::ListKeys(list) => scope.contains_range(&list.range),
         },
         Request::Node(request) => match request {

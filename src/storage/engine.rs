@@ -47,11 +47,12 @@ pub use self::listing::KeyScan;
 use self::lookup::Current;
 pub use self::state::Engine;
 use super::cache::RecordCache;
+use super::decisions::new_decision;
 use super::encoded::Encoded;
 pub use super::flush_batch::FlushBatch;
 use super::log::{Checkpoint, Entry, Group, Untrusted};
 use super::memtable::{IndexUpdate, Version};
-use super::op::{DiskReply, DiskRequest, PerKey, Stored, Ticket};
+use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
 use super::replay::{Replay, replace_meta};
 use super::store::{Store, StoreError};
 
@@ -65,7 +66,7 @@ impl<S: Store> Engine<S> {
     /// any others. From here on the whole scanned log counts as durable, so the caller must sync it before
     /// serving requests.
     pub fn recover(store: S, replay: Replay) -> Result<Engine<S>, RecoverError> {
-        let Replay { scan, meta, sums, memtable, mut history, through, .. } = replay;
+        let Replay { scan, meta, sums, memtable, mut history, mut decisions, skipped, through, .. } = replay;
         let (low_water, end, flushed) = (scan.checkpoint.low_water, scan.end, store.through()?);
         if scan.start > low_water {
             return Err(
@@ -82,6 +83,9 @@ impl<S: Store> Engine<S> {
             return Err(Untrusted::StoreBehindCheckpoint { flushed, low_water }.into());
         }
         history.link_entries();
+        if meta.contains_key(&MetaKey::HasDecisions) {
+            decisions.raise_floor(skipped);
+        }
         let mut engine = Engine {
             store,
             meta,
@@ -90,6 +94,7 @@ impl<S: Store> Engine<S> {
             cache: RecordCache::default(),
             memory_bytes: 0,
             history,
+            decisions,
             encoded: Vec::new(),
             groups: VecDeque::new(),
             in_flight: None,
@@ -227,7 +232,14 @@ impl<S: Store> Engine<S> {
             encode_into(&key, record, &mut buffer);
             Encoded::Small(&buffer)
         };
+        let decision = new_decision(stored, record);
+        if decision.is_some() && self.meta.insert(MetaKey::HasDecisions, Bytes::new()).is_none() {
+            self.log(&Entry::Meta(vec![(MetaKey::HasDecisions, Some(Bytes::new()))]));
+        }
         let lsn = self.append(|group| group.push_put(slot, &key, current.hash, value));
+        if let Some(decision) = decision {
+            self.decisions.push(lsn, &key, decision);
+        }
         self.history.push(lsn, slot, &key, stored, Some(value));
         self.count_and_keep(slot, &key, Some(value), update, Version { lsn, old: current.hash });
         self.encoded = buffer;

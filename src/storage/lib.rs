@@ -12,6 +12,7 @@
 extern crate starling_core;
 
 mod cache;
+mod decisions;
 mod encoded;
 pub mod engine;
 mod flush_batch;

@@ -69,6 +69,9 @@ pub enum MetaKey {
     /// Set if the node joined after bootstrap and asks to own slots. A directory of format 1 never has
     /// this key, so its node waits for an operator's command before it takes on slots.
     Newcomer,
+    /// Set before the log's first decision of a transaction. Without it, a backup cannot have missed one, even in the part
+    /// of the log that is gone.
+    HasDecisions,
 }
 
 /// A metadata key and its new value. `None` removes the entry.

@@ -7,6 +7,7 @@ use starling_core::causality::RecordHash;
 use starling_core::id::Lsn;
 use starling_core::stored_value::StoredValue;
 
+use super::decisions::{DecisionHistory, new_decision};
 use super::encoded::Encoded;
 use super::history::ChangeHistory;
 use super::log::{Entry, LogId, Scan, Scanner, SegmentName, Untrusted, read_entries};
@@ -23,6 +24,9 @@ pub struct Replay {
     pub(super) sums: Sums,
     pub(super) memtable: Memtable,
     pub(super) history: ChangeHistory,
+    pub(super) decisions: DecisionHistory,
+    /// The entries up to this LSN are gone, or are not replayed.
+    pub(super) skipped: Lsn,
     /// The entries up to this LSN have been replayed, or are not needed.
     pub(super) through: Lsn,
 }
@@ -36,7 +40,17 @@ impl Scanner {
         let sums = scan.checkpoint.sums.iter().copied().collect();
         let mut history = ChangeHistory::default();
         history.begin_after(scan.start);
-        Replay { log, meta, sums, memtable: Memtable::default(), history, through: scan.start, scan }
+        Replay {
+            log,
+            meta,
+            sums,
+            memtable: Memtable::default(),
+            history,
+            decisions: DecisionHistory::default(),
+            skipped: scan.start,
+            through: scan.start,
+            scan,
+        }
     }
 }
 
@@ -59,6 +73,7 @@ impl Replay {
         self.history.set_bytes_max(bytes);
         self.history.begin_after(self.scan.start.max(needed_after));
         self.through = self.scan.start.max(needed_after.min(self.scan.checkpoint.low_water));
+        self.skipped = self.through;
     }
 
     /// Replays the next segment.
@@ -86,6 +101,12 @@ impl Replay {
         let encoded = value.as_ref().map(Encoded::of);
         if lsn > self.history.floor() {
             self.history.push(lsn, slot, &key, None, encoded);
+        }
+        if self.meta.contains_key(&MetaKey::HasDecisions)
+            && let Some((_, Ok(record))) = encoded.map(Encoded::open_trusted)
+            && let Some(decision) = new_decision(None, &record)
+        {
+            self.decisions.push(lsn, &key, decision);
         }
         if is_after_checkpoint {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash::ABSENT, StoredValue::hash));

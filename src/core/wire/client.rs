@@ -16,6 +16,7 @@ use super::activity::Activity;
 pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_fault::{ClientFault, ClientFaultSource};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
+use super::decisions::DecidedKeys;
 pub use super::direct_read::{DirectRead, DirectReply};
 pub use super::explanation::{Explanation, GcStatus, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
@@ -162,6 +163,8 @@ pub enum Answer {
     Activity(Box<Activity>),
     /// Response to `Access`.
     Access(Box<AccessAnswer>),
+    /// Response to `PollDecisions`.
+    Decided(DecidedKeys),
 }
 
 impl Answer {

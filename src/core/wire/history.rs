@@ -1,10 +1,12 @@
-//! Queries on a node's change history, which a coordinator sends when it serves a watch.
+//! Queries on a node's change history, which a coordinator sends when it serves a watch or a backup.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::decisions::DecisionPage;
 use crate::consensus::Ballot;
 use crate::id::{Actor, Lsn};
+use crate::ring::version::RingVersion;
 use crate::stored_value::StoredValue;
 
 /// A query on one node's change history.
@@ -21,6 +23,15 @@ pub enum HistoryQuery {
     /// Requests what surrounds a page: the records that some keys had at its start, `at`, and what became of them
     /// after its end, `through`.
     Snapshot { at: Lsn, through: Lsn, keys: Vec<Bytes> },
+    /// Requests the keys of the transactions whose decisions were logged after an LSN.
+    Decisions {
+        /// The coordinator's ring version. A node with another version does not reply.
+        ring: RingVersion,
+        /// `None` only asks where the log ends.
+        after: Option<Lsn>,
+        /// Only keys with this prefix are returned.
+        prefix: Bytes,
+    },
 }
 
 /// The reply to a [`HistoryQuery`].
@@ -31,6 +42,8 @@ pub enum HistoryReply {
     /// Reply to `Snapshot`, for as many of the first keys as fit in one reply. A key has `None` if its record is
     /// corrupt, or if the history no longer reaches back to the page.
     Snapshot { through: Lsn, keys: Vec<(Bytes, Option<KeySnapshot>)> },
+    /// Reply to `Decisions`.
+    Decisions(DecisionPage),
 }
 
 /// One key on one node, before and after a page.

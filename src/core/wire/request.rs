@@ -9,6 +9,7 @@ use super::client::{
     AdminRequest, ClientFaultSource, DirectRead, Insert, Level, ListKeys, PollChanges, Read, ReadLocal,
     RingRequest, Write,
 };
+use super::decisions::PollDecisions;
 use super::link::Relay;
 use super::transaction::Hold;
 
@@ -41,6 +42,8 @@ pub enum RangeRequest {
     PollChanges(PollChanges),
     /// Bulk insert. Skips keys that already exist.
     Insert(Insert),
+    /// Fetches the keys that transactions have written during a backup.
+    PollDecisions(PollDecisions),
 }
 
 /// A request that a node answers from its own state, without a quorum.
@@ -88,6 +91,7 @@ impl Request {
         match self {
             Request::Key(request) => request.field_lengths(),
             Request::Node(NodeRequest::ReadLocal(ReadLocal { key }))
+            | Request::Range(RangeRequest::PollDecisions(PollDecisions { prefix: key, .. }))
             | Request::Range(RangeRequest::PollChanges(PollChanges { prefix: key, .. })) => (key.len(), 0, 0),
             Request::Node(NodeRequest::DirectRead(read)) => {
                 (read.keys.iter().map(|asked| asked.key.len()).sum(), 0, 0)
@@ -165,6 +169,6 @@ macro_rules! conversions {
 }
 
 conversions!(Key(KeyRequest): Write(Write), Read(Read));
-conversions!(Range(RangeRequest): ListKeys(ListKeys), PollChanges(PollChanges), Insert(Insert));
+conversions!(Range(RangeRequest): ListKeys(ListKeys), PollChanges(PollChanges), Insert(Insert), PollDecisions(PollDecisions));
 conversions!(Node(NodeRequest): Ring(RingRequest), ReadLocal(ReadLocal), DirectRead(DirectRead), Hold(Hold));
 conversions!(Server(ServerRequest): Admin(AdminRequest), Activity(ActivityRequest), Relay(Relay));

@@ -12,6 +12,7 @@ use super::antientropy::AntiEntropyMessage;
 use super::boot::LogProgress;
 use super::changes::{HistoryMessage, KeyChange, WatchCursor};
 use super::client::*;
+use super::decisions::{Coverage, DecidedKeys, DecisionCursor, LogPosition, PollDecisions};
 use super::digest_read::Equal;
 use super::direct_read::{Held, Skipped};
 use super::gc::GcMessage;
@@ -177,6 +178,10 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
             Request::from(ListKeys { range: reverse_range(), r: Level::One, ..ListKeys::default() }),
         ),
         ("poll-changes", Request::from(PollChanges { prefix: key(), cursor: Some(cursor()) })),
+        (
+            "poll-decisions",
+            Request::from(PollDecisions { prefix: key(), cursor: Some(decision_cursor()), is_urgent: true }),
+        ),
         ("insert", Request::from(insert)),
         ("programs", Request::Server(ServerRequest::Releases)),
         ("settings", Request::Server(ServerRequest::Settings)),
@@ -331,6 +336,15 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
             Answer::LocalRecord(LocalRecord { actor: DOT.actor, record: Some("record".into()) }),
         ),
         ("changes", Answer::Changes(page)),
+        (
+            "decided",
+            Answer::Decided(DecidedKeys {
+                keys: [key()].into(),
+                cursor: decision_cursor(),
+                coverage: Coverage::Blocked,
+                has_transactions: true,
+            }),
+        ),
         ("settings", Answer::Settings(settings)),
         ("activity", Answer::Activity(Box::default())),
         ("inserted", Answer::Inserted(Inserted { outcomes })),
@@ -339,6 +353,11 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
     ];
     let frame = |(name, answer)| (name, AnswerFrame { id: 3, answer });
     forwarded_answers().into_iter().chain(others).map(frame).collect()
+}
+
+fn decision_cursor() -> DecisionCursor {
+    let logs = [(NODE, LogPosition::Through(Incarnation(1), Lsn(2)))].into();
+    DecisionCursor { cluster: CLUSTER, ring: cursor().ring, replicas: 3, logs }
 }
 
 fn peer_messages() -> Vec<(String, PeerMessage)> {

@@ -60,6 +60,7 @@ impl Recovered {
                 | MetaKey::RingVote
                 | MetaKey::GainedSlots
                 | MetaKey::ForgottenVotes
+                | MetaKey::HasDecisions
                 | MetaKey::Newcomer => {}
             }
         }

@@ -212,7 +212,7 @@ impl Node {
                 match &request {
                     RangeRequest::Insert(insert) => self.counts.writes += insert.entries.len() as u64,
                     RangeRequest::ListKeys(_) => self.counts.reads += 1,
-                    RangeRequest::PollChanges(_) => {}
+                    RangeRequest::PollChanges(_) | RangeRequest::PollDecisions(_) => {}
                 }
                 return self.coordinate(now, client, out, |coordinator, origin, env| {
                     coordinator.start_on_range(origin, request, time_left, env);

@@ -15,6 +15,7 @@ use starling_core::wire::client::{Answer, Code, KeyRequest, Problem, RangeReques
 use super::env::{Origin, ReplicationEnv};
 use super::get::Get;
 use super::operation::{ChosenState, Event, Operation, Progress, Successor, boxed};
+use super::ranges::decisions::DecisionPoll;
 use super::ranges::insert::{self, BulkInsert};
 use super::ranges::listing::Listing;
 use super::ranges::watch::Poll;
@@ -131,6 +132,9 @@ impl Coordinator {
             }),
             RangeRequest::PollChanges(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
                 boxed(Poll::start(request, origin, ask, deadline, env))
+            }),
+            RangeRequest::PollDecisions(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
+                boxed(DecisionPoll::start(request, origin, ask, deadline, env))
             }),
             RangeRequest::Insert(ask) => match insert::check(&ask, env) {
                 Ok(()) => self.start_on_all_slots(origin, work_of_insert(&ask), env, |request, env| {

@@ -1,5 +1,6 @@
 //! Operations on many keys.
 
+pub(super) mod decisions;
 pub mod insert;
 pub mod key_pages;
 pub(super) mod listing;

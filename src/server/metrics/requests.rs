@@ -49,7 +49,10 @@ impl Operation {
             Request::Range(RangeRequest::ListKeys(_)) => Operation::List,
             Request::Range(RangeRequest::PollChanges(_)) => Operation::Watch,
             Request::Range(RangeRequest::Insert(_)) => Operation::Insert,
-            Request::Key(KeyRequest::Explain { .. }) | Request::Node(_) | Request::Server(_) => return None,
+            Request::Key(KeyRequest::Explain { .. })
+            | Request::Range(RangeRequest::PollDecisions(_))
+            | Request::Node(_)
+            | Request::Server(_) => return None,
         })
     }
 

@@ -8,7 +8,7 @@ use starling_core::stored_value::StoredValue;
 use starling_core::wire::history::{HistoryQuery, HistoryReply, KeySnapshot};
 
 use super::state::Engine;
-use crate::op::Stored;
+use crate::op::{MetaKey, Stored};
 use crate::store::{Store, StoreError};
 
 /// A snapshot stops after this many bytes of records.
@@ -33,6 +33,10 @@ impl<S: Store> Engine<S> {
             }
             HistoryQuery::Snapshot { at, through, keys } => {
                 HistoryReply::Snapshot { through, keys: self.snapshot(at, through, &keys)? }
+            }
+            HistoryQuery::Decisions { after, prefix, .. } => {
+                let has_transactions = self.meta.contains_key(&MetaKey::HasDecisions);
+                HistoryReply::Decisions(self.decisions.page(after, self.synced, &prefix, has_transactions))
             }
         })
     }

@@ -11,6 +11,7 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::stored_value::claimed_hash;
 
 use crate::cache::RecordCache;
+use crate::decisions::DecisionHistory;
 use crate::encoded::Encoded;
 use crate::history::ChangeHistory;
 use crate::log::{Entry, Group};
@@ -35,6 +36,7 @@ pub struct Engine<S> {
     /// The memory budget shared by the memtable and the cache. The cache gets whatever the memtable leaves.
     pub(super) memory_bytes: u64,
     pub(super) history: ChangeHistory,
+    pub(super) decisions: DecisionHistory,
     /// Scratch buffer for encoding small records, reused so that it stays in the CPU cache.
     pub(super) encoded: Vec<u8>,
     /// Groups waiting to be written. The last one still accepts entries.

@@ -1,4 +1,4 @@
-//! The replica's side of a watch: reads the local log of changes.
+//! The replica's side of a watch or a backup: reads the local log of changes.
 
 use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
 use starling_core::wire::history::HistoryQuery;
@@ -16,6 +16,11 @@ pub fn read_history(
     mut query: HistoryQuery,
     env: &mut ReplicationEnv<'_>,
 ) {
+    // Under an older version, this node could still vote for decisions after its last page. Under a newer one, other nodes
+    // may have chosen some without it.
+    if matches!(query, HistoryQuery::Decisions { ring, .. } if ring != env.node.slots.view.version()) {
+        return;
+    }
     // The cursor refers to a disk that has since been replaced, so read the new log from its beginning.
     if let HistoryQuery::Changes { after, .. } = &mut query
         && directory.is_some_and(|directory| directory != env.directory)
