@@ -70,6 +70,8 @@ pub use error::{
 pub use options::Deadlines;
 pub use requests::atomic_key::AtomicKey;
 pub use requests::conditional_put::ConditionalPut;
+#[doc(hidden)]
+pub use requests::decisions::{DecisionTracker, TrackerError, TrackerState};
 pub use requests::delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
 pub use requests::get::Get;
 pub use requests::get_many::GetMany;

@@ -4,6 +4,7 @@
 pub(crate) mod atomic_key;
 mod batch;
 pub(crate) mod conditional_put;
+pub(crate) mod decisions;
 pub(crate) mod delete_prefix;
 pub(crate) mod get;
 pub(crate) mod get_many;

@@ -5,7 +5,7 @@ use starling::client::{Client, Code, ConnectOptions, Credentials, WatchEvent};
 
 use crate::deployment::{Cluster, Http};
 use crate::http::foreign_clients::output;
-use crate::program::{eventually, is_installed};
+use crate::program::{PATIENCE, eventually, is_installed};
 
 fn cluster_with_keys() -> Cluster {
     let cluster = Cluster::start(1, "");
@@ -33,8 +33,9 @@ fn nodes_confine_a_certificate_to_its_prefixes() {
                 shop.atomic(key).revision().await.unwrap_err().problem().code,
                 shop.list(key).await.unwrap_err().problem().code,
                 shop.watch(key).await.err().unwrap().problem().code,
+                shop.track_decisions(key, PATIENCE).await.err().unwrap().problem().code,
             ];
-            assert_eq!(codes, [Code::Forbidden; 5]);
+            assert_eq!(codes, [Code::Forbidden; 6]);
             assert!(shop.explain(key).await.is_err());
         }
         assert!(shop.list("").from("shop/").to("teb").await.is_err(), "shop0 lies between the prefixes");
