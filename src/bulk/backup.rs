@@ -1,6 +1,7 @@
 //! Logical backups: a directory of full and incremental files, read from and restored to a running cluster.
 
 mod comparison;
+mod copy;
 mod directory;
 mod file;
 mod new_keys;
@@ -14,17 +15,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use futures_lite::stream;
 use starling_client::Client;
-use starling_text as text;
 
-use self::comparison::Comparison;
-use self::directory::{Chain, Directory};
-use self::file::{FORMAT, REMEDY, Reader, Record, Writer};
+use self::copy::Copier;
+use self::directory::Directory;
+use self::file::{FORMAT, REMEDY, Reader};
 pub use self::file::{Header, Summary};
 pub use self::restore::{RestoreOptions, Restored, Verdict};
-use crate::batches::KEYS_MAX;
 use crate::files;
+use crate::rereads::{self, Stopped};
 use crate::{Error, Progress};
 
 /// The maximum number of files in a chain, which is a full backup and the incremental backups after it. Once
@@ -119,7 +118,7 @@ impl BackupOptions {
     ) -> Result<Backup, NotWritten> {
         let directory = Directory::open(&self.dir)?;
         let base = self.base(&directory, &header.cluster, progress)?;
-        header.base = base.as_ref().map(|base| base.header.id.clone());
+        header.base = base.as_ref().map(|(_, id)| id.clone());
         let number = directory.newest().unwrap_or(0) + 1;
         let path = directory.path_of(number, base.is_none());
         let remove_partial_files = || {
@@ -129,8 +128,17 @@ impl BackupOptions {
         };
         // A run that was killed may have left one, and this run leaves one if it fails.
         remove_partial_files();
-        let summary =
-            self.copy(client, base, &header, &path, progress).inspect_err(|_| remove_partial_files())?;
+        let base = || base.as_ref().map(|(number, _)| directory.chain(*number)).transpose();
+        let copier =
+            Copier { client, patience: self.patience, base: &base, header: &header, path: &path, progress };
+        let copied = rereads::starting_over(progress, |_| copier.run());
+        let failed = |why| Error::Failed(format!("no backup was made: {why}")).into();
+        let summary = copied.inspect_err(|_| remove_partial_files()).map_err(|stopped| match stopped {
+            Stopped::MustStartOver(why) => failed(format!("{why}. Try again when the nodes are stable")),
+            Stopped::Unread(why) => failed(why),
+            Stopped::Disk(error) => NotWritten::Disk(path.clone(), error),
+            Stopped::Other(error) => error.into(),
+        })?;
         Ok(Backup { number, path, header, summary })
     }
 
@@ -147,14 +155,13 @@ impl BackupOptions {
         }
     }
 
-    /// The chain of earlier files that an incremental backup builds on, or `None` if the new backup must be
-    /// full.
+    /// The number and ID of the backup that an incremental one builds on, or `None` if the new backup must be full.
     fn base(
         &self,
         directory: &Directory,
         cluster: &str,
         progress: &dyn Progress,
-    ) -> Result<Option<Chain>, Error> {
+    ) -> Result<Option<(u32, String)>, Error> {
         let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
         self.check_source(directory, cluster)?;
         let verified = directory.chain(newest).and_then(|mut chain| {
@@ -163,7 +170,7 @@ impl BackupOptions {
             }
             progress.status(format!("checking backup {newest}"));
             while chain.next()?.is_some() {}
-            directory.chain(newest).map(Some)
+            Ok(Some((newest, chain.header.id)))
         });
         verified.or_else(|error| {
             let why = cause(&error);
@@ -189,36 +196,6 @@ impl BackupOptions {
             }
         }
         Ok(())
-    }
-
-    fn copy(
-        &self,
-        client: &Client,
-        base: Option<Chain>,
-        header: &Header,
-        path: &Path,
-        progress: &dyn Progress,
-    ) -> Result<Summary, NotWritten> {
-        let failed = |error| NotWritten::Disk(path.to_owned(), error);
-        let mut writer = Writer::create(path, header).map_err(failed)?;
-        let mut comparison = Comparison::new(client, &self.prefix, self.patience, base);
-        let mut keys = 0;
-        while let Some(pairs) = comparison.next_batch(KEYS_MAX)? {
-            let get = client.get_many(pairs.iter().map(|pair| &pair.key)).deadline(self.patience);
-            for (pair, reading) in pairs.iter().zip(stream::block_on(get.stream())) {
-                let unread = |error| {
-                    format!("no backup was made: cannot read key {}: {error}", text::shown(&pair.key, false))
-                };
-                let record = Record::from(&reading.map_err(unread).map_err(Error::Failed)?);
-                let present = Some(&record).filter(|record| !record.values.is_empty());
-                keys += u64::from(present.is_some());
-                if present != pair.saved.as_ref() {
-                    writer.push(&record).map_err(failed)?;
-                }
-            }
-            progress.status(format!("{keys} keys read"));
-        }
-        writer.finish(keys).map_err(failed)
     }
 }
 

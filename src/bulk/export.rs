@@ -1,53 +1,31 @@
-//! Exports keys in key order.
+//! Exports keys in key order, with each transaction wholly or not at all.
+//!
+//! | output | how [rereads](crate::rereads) correct it |
+//! | --- | --- |
+//! | a JSON file | the file is rewritten |
+//! | any other, if the cluster has had transactions | the scan waits in a temporary file |
+//! | any other | they cannot; after the cluster's first transaction, a file starts over and a pipe fails |
 
-use std::fs::{File, Permissions};
-use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+mod entry;
+mod partial;
+mod spool;
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::stream::block_on;
-use memchr::memrchr;
-use serde::{Deserialize, Serialize};
-use starling_client::{Client, List, ReadError, Reading};
-use starling_text::map::FieldJson;
-use starling_text::{self as text, Text, to_line};
+use futures_lite::{future, stream};
+use starling_client::{Client, DecisionTracker, List};
+use starling_text as text;
 
+pub use self::entry::Format;
+use self::entry::{Entry, Kind};
+use self::partial::Cursor;
+use self::spool::Spool;
+use crate::rereads::{self, Corrections, Rereads, Stopped};
 use crate::{Error, NAMED_KEYS_MAX, Progress, files};
-
-/// A line of the export. For `import`, it has exactly one of `value`, `values` and `fields`.
-#[derive(Serialize)]
-struct RecordJson {
-    key: Text,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Text>,
-    /// Oldest first.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    values: Option<Vec<Text>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    context: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at_ms: Option<ExpiryJson>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fields: Option<Vec<FieldJson>>,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum ExpiryJson {
-    One(Option<u64>),
-    PerValue(Vec<Option<u64>>),
-}
-
-/// The only field of a line that is needed to resume an export.
-#[derive(Deserialize)]
-struct KeyJson {
-    key: Text,
-}
-
-/// The chunk size for reading the file backwards to find its last line.
-const TAIL_BYTES: u64 = 1 << 20;
 
 /// Large writes let the kernel fill its page cache with fewer allocations.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -55,56 +33,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Progress is reported once per this many keys.
 const PROGRESS_KEYS: usize = 1_000;
 
-/// Opens or creates the partial file, which only its owner may read.
-fn open(partial: &Path, truncate: bool) -> io::Result<File> {
-    let file =
-        File::options().read(true).write(true).create(true).truncate(truncate).mode(0o600).open(partial)?;
-    // An existing file may have a wider mode. Some file systems have no modes, and refuse the change.
-    let _ = file.set_permissions(Permissions::from_mode(0o600));
-    Ok(file)
-}
-
-/// Reopens the partial file of a failed export and truncates it after its last complete line. Also returns
-/// the key on that line.
-fn reopen(partial: &Path) -> io::Result<(File, Option<Bytes>)> {
-    let mut file = open(partial, false)?;
-    let (mut begin, mut tail) = (file.metadata()?.len(), Vec::new());
-    loop {
-        let end = memrchr(b'\n', &tail);
-        let start = end.and_then(|end| memrchr(b'\n', &tail[..end])).map(|before| before + 1);
-        if let (Some(end), Some(start)) = (end, start.or((begin == 0).then_some(0))) {
-            file.set_len(begin + end as u64 + 1)?;
-            file.seek(SeekFrom::End(0))?;
-            let line: KeyJson = serde_json::from_slice(&tail[start..end])?;
-            return line.key.into_bytes().map(|key| (file, Some(key))).map_err(io::Error::other);
-        }
-        if begin == 0 {
-            file.set_len(0)?;
-            file.rewind()?;
-            return Ok((file, None));
-        }
-        let from = begin.saturating_sub(TAIL_BYTES);
-        let mut earlier = vec![0; (begin - from) as usize];
-        file.seek(SeekFrom::Start(from))?;
-        file.read_exact(&mut earlier)?;
-        earlier.append(&mut tail);
-        (begin, tail) = (from, earlier);
-    }
-}
-
-/// How each key is written.
-#[derive(Clone, Copy)]
-pub enum Format<'a> {
-    /// A line of JSON that `import` reads.
-    Json,
-    /// A line of JSON that always lists the values, and has their context.
-    JsonWithContext,
-    /// Whatever the function returns for the newest value. `None` skips the key. Such an export cannot be resumed
-    /// from its file.
-    Custom(&'a dyn Fn(&Reading) -> Option<Bytes>),
-}
-
 /// The options of an export.
+#[derive(Clone)]
 pub struct Exporter<'a> {
     pub client: &'a Client,
     pub prefix: &'a str,
@@ -132,10 +62,29 @@ pub struct Summary {
     pub skipped: u64,
 }
 
+impl Summary {
+    fn counts_of(&mut self, kind: Kind) -> [Option<&mut u64>; 2] {
+        match kind {
+            Kind::Absent => [None, None],
+            Kind::Lease => [Some(&mut self.leases), None],
+            Kind::Skipped => [Some(&mut self.skipped), None],
+            Kind::Single => [Some(&mut self.keys), None],
+            Kind::Siblings => [Some(&mut self.keys), Some(&mut self.conflicts)],
+        }
+    }
+}
+
+/// How far an attempt has come.
+#[derive(Default)]
+struct Scanned {
+    summary: Summary,
+    last: Option<Bytes>,
+}
+
 impl Exporter<'_> {
     /// Whether any key of the export matches. Reads no values.
     pub fn has_key(&self, matches: impl Fn(&Bytes) -> bool) -> Result<bool, Error> {
-        for (key, count) in block_on(self.list(self.after.as_ref()).keys()).zip(1..) {
+        for (key, count) in stream::block_on(self.list(self.after.as_ref()).keys()).zip(1..) {
             let key = key.map_err(|error| Error::Failed(format!("cannot list the keys: {error}")))?;
             if (self.filter)(&key) && matches(&key) {
                 return Ok(true);
@@ -150,141 +99,245 @@ impl Exporter<'_> {
     /// Exports to `PATH.partial`, and renames that file to `PATH` when it is complete. With `resume`,
     /// continues an existing partial file.
     pub fn to_file(&self, path: &Path, resume: bool) -> Result<Summary, Error> {
-        let (after, partial) = (self.after.clone(), files::partial(path));
-        let failed = |what, error| Error::Failed(format!("cannot {what} {}: {error}", partial.display()));
-        let (file, after) = if resume {
-            let (file, last) = reopen(&partial).map_err(|error| failed("resume", error))?;
-            (file, last.or(after))
-        } else {
-            (open(&partial, true).map_err(|error| failed("create", error))?, after)
-        };
-        let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let advice = |_: Option<&Bytes>| match self.format {
-            Format::Custom(_) => String::new(),
-            _ => " To continue, repeat the command with --resume.".to_owned(),
-        };
-        let summary = self.export(&mut file, after, advice)?;
-        let file = file.into_inner().map_err(|error| failed("write", error.into_error()))?;
-        file.sync_all().map_err(|error| failed("write", error))?;
-        files::complete(path).map_err(|error| failed("rename", error))?;
-        Ok(summary)
+        let (partial, mut scanned) = (files::partial(path), Scanned::default());
+        let is_json = !matches!(self.format, Format::Custom { .. });
+        let written = rereads::starting_over(self.progress, |is_first| {
+            scanned = Scanned::default();
+            if resume
+                && is_first
+                && let Some((exporter, file, tracker)) = self.resume(&partial, &mut scanned)?
+            {
+                return exporter.write_json(&partial, file, tracker, &mut scanned);
+            }
+            let file = partial::create(&partial).map_err(|error| cannot("create", &partial, error))?;
+            let mut tracker = self.track()?;
+            if is_json {
+                self.cursor(&tracker).save(&partial)?;
+                return self.write_json(&partial, file, tracker, &mut scanned);
+            }
+            let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
+            match is_first && !tracker.has_transactions() {
+                true => self.write_directly(&mut out, &mut tracker, &mut scanned)?,
+                false => self.write_spooled(&mut out, files::folder_of(path), &mut tracker, &mut scanned)?,
+            }
+            Ok(sync(out)?)
+        });
+        let advice = if is_json { " To continue, repeat the command with --resume." } else { "" };
+        written.map_err(|stopped| explain(stopped, &partial, &scanned, advice))?;
+        files::complete(path).map_err(|error| cannot("rename", &partial, error))?;
+        Cursor::remove(&partial);
+        Ok(scanned.summary)
     }
 
     /// Writes to a stream, with one call of `write_all` per key.
     pub fn to_stream(&self, out: &mut dyn Write) -> Result<Summary, Error> {
-        self.export(out, self.after.clone(), |last| {
-            let last = last.and_then(|last| text::word(last, false));
-            last.map(|last| format!(" To continue, add --after {last}.")).unwrap_or_default()
+        let (dir, mut scanned, mut advice) = (std::env::temp_dir(), Scanned::default(), String::new());
+        let written = rereads::starting_over(self.progress, |_| {
+            scanned = Scanned::default();
+            let mut tracker = self.track()?;
+            if tracker.has_transactions() {
+                return self.write_spooled(out, &dir, &mut tracker, &mut scanned);
+            }
+            let written = self.write_directly(out, &mut tracker, &mut scanned);
+            // Two outputs could split a transaction between them.
+            let last = scanned.last.as_ref().filter(|_| !tracker.has_transactions());
+            if let Some(last) = last.and_then(|last| text::word(last, false)) {
+                advice = format!(" To continue, add --after {last}.");
+            }
+            written.map_err(|stopped| match stopped {
+                Stopped::MustStartOver(why) => Stopped::Other(Error::Failed(format!(
+                    "the export may hold only part of a transaction: {why}. Discard the output, and repeat the command"
+                ))),
+                stopped => stopped,
+            })
+        });
+        written.map_err(|stopped| match stopped {
+            Stopped::Disk(error) => Error::Failed(format!(
+                "cannot keep the export in {} until it is complete: {error}. Set TMPDIR to another directory, or \
+                 export to a file",
+                dir.display()
+            )),
+            stopped => explain(stopped, &dir, &scanned, &advice),
+        })?;
+        Ok(scanned.summary)
+    }
+
+    /// Reopens the export in a partial file. Returns `None` if there is none.
+    fn resume(
+        &self,
+        partial: &Path,
+        scanned: &mut Scanned,
+    ) -> Result<Option<(Self, File, DecisionTracker)>, Stopped> {
+        let (file, last) = partial::reopen(partial).map_err(|error| cannot("resume", partial, error))?;
+        if last.is_none() {
+            return Ok(None);
+        }
+        let cursor = Cursor::load(partial).filter(|cursor| cursor.tracker.prefix() == self.prefix.as_bytes());
+        let Cursor { after, tracker } = cursor.ok_or_else(|| {
+            Stopped::MustStartOver(format!("{} has no cursor file for this prefix", partial.display()))
+        })?;
+        let tracker = future::block_on(self.client.resume_tracking(tracker, self.patience))?;
+        scanned.last = last;
+        Ok(Some((Exporter { after, ..self.clone() }, file, tracker)))
+    }
+
+    fn write_json(
+        &self,
+        partial: &Path,
+        file: File,
+        mut tracker: DecisionTracker,
+        scanned: &mut Scanned,
+    ) -> Result<(), Stopped> {
+        let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
+        let result = self.scan(&mut tracker, scanned, |_, entry| Ok(out.write_all(entry.output())?));
+        // If this fails, the earlier cursor is still valid. It is only more likely to have expired.
+        let _ = self.cursor(&tracker).save(partial);
+        result?;
+        out.flush()?;
+        if let Some(corrections) = self.reread(files::folder_of(partial), &mut tracker)? {
+            let (lines, file) = partial::rewrite(partial)?;
+            out = BufWriter::with_capacity(BUFFER_BYTES, file);
+            self.merge(lines, Some(&corrections), &mut out, &mut scanned.summary)?;
+        }
+        Ok(sync(out)?)
+    }
+
+    fn write_directly(
+        &self,
+        out: &mut dyn Write,
+        tracker: &mut DecisionTracker,
+        scanned: &mut Scanned,
+    ) -> Result<(), Stopped> {
+        self.scan(tracker, scanned, |_, entry| out.write_all(entry.output()).map_err(unwritten))?;
+        out.flush().map_err(unwritten)?;
+        match rereads::next_wanted(tracker, &|key| self.is_wanted(key))? {
+            Some(_) => {
+                Err(Stopped::MustStartOver("the cluster's first transaction has run meanwhile".to_owned()))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Writes nothing to `out` until the export is complete.
+    fn write_spooled(
+        &self,
+        out: &mut dyn Write,
+        dir: &Path,
+        tracker: &mut DecisionTracker,
+        scanned: &mut Scanned,
+    ) -> Result<(), Stopped> {
+        let format = match self.format {
+            Format::Custom { standalone, .. } => Format::Custom { next: standalone, standalone },
+            json => json,
+        };
+        let (exporter, mut spool) = (Exporter { format, ..self.clone() }, Spool::create(dir)?);
+        exporter.scan(tracker, scanned, |key, entry| Ok(spool.push(key, entry)?))?;
+        let corrections = exporter.reread(dir, tracker)?;
+        self.merge(spool.into_entries()?, corrections.as_ref(), out, &mut scanned.summary)
+    }
+
+    /// Reads the keys after the last one that has been scanned.
+    fn scan(
+        &self,
+        tracker: &mut DecisionTracker,
+        Scanned { summary, last }: &mut Scanned,
+        mut on_entry: impl FnMut(&Bytes, &Entry) -> Result<(), Stopped>,
+    ) -> Result<(), Stopped> {
+        let readings = self.list(last.as_ref().or(self.after.as_ref())).values_where(self.filter);
+        rereads::following(tracker, |check| {
+            for (count, reading) in stream::block_on(readings).enumerate() {
+                let reading = reading?;
+                if count % PROGRESS_KEYS == 0 {
+                    self.progress.status(format!("{} keys", summary.keys));
+                    check()?;
+                }
+                let (key, entry) =
+                    (last.insert(reading.key().clone()), Entry::of(&reading, self.format, self.newest));
+                self.count(key, &entry, summary);
+                on_entry(key, &entry)?;
+            }
+            Ok(())
         })
     }
 
-    /// Exports the keys that sort after `after`. If the export fails, `advice` is called with the last
-    /// exported key, and returns the part of the error message that explains how to continue.
-    fn export(
+    fn reread(&self, dir: &Path, tracker: &mut DecisionTracker) -> Result<Option<Corrections>, Stopped> {
+        let Exporter { client, patience, progress, format, newest, .. } = *self;
+        let is_wanted = &|key: &Bytes| self.is_wanted(key);
+        let encode = &|reading: &_| Entry::of(reading, format, newest).to_bytes();
+        Rereads { client, patience, dir, is_wanted, encode, progress }.run(tracker)
+    }
+
+    /// Writes a scan with its corrections, and corrects its counts too.
+    fn merge(
         &self,
+        scanned: impl Iterator<Item = io::Result<(Bytes, Entry)>>,
+        corrections: Option<&Corrections>,
         out: &mut dyn Write,
-        mut after: Option<Bytes>,
-        advice: impl Fn(Option<&Bytes>) -> String,
-    ) -> Result<Summary, Error> {
-        let Summary { mut keys, mut conflicts, mut leases, mut skipped } = Summary::default();
-        let stopped = |error: ReadError, keys: u64, last: Option<&Bytes>| {
-            Error::Failed(format!("the export failed after {keys} keys: {error}.{}", advice(last)))
-        };
-        let unwritten = |error| Error::Failed(format!("cannot write the export: {error}"));
-        for (count, reading) in block_on(self.list(after.as_ref()).values_where(self.filter)).enumerate() {
-            let reading = reading.map_err(|error| stopped(error, keys, after.as_ref()))?;
-            let key = after.insert(reading.key().clone());
-            if count % PROGRESS_KEYS == 0 {
-                self.progress.status(format!("{keys} keys"));
+        summary: &mut Summary,
+    ) -> Result<(), Stopped> {
+        rereads::merge(scanned.map(|entry| Ok(entry?)), corrections, |key, old, new| {
+            let (old_kind, new) =
+                (old.as_ref().map_or(Kind::Absent, |old| old.kind), new.map(Entry::from_bytes).transpose()?);
+            if let Some(new) = new.as_ref().filter(|new| new.kind != old_kind) {
+                // A resumed export has not counted its earlier lines.
+                summary
+                    .counts_of(old_kind)
+                    .into_iter()
+                    .flatten()
+                    .for_each(|count| *count = count.saturating_sub(1));
+                self.count(key, new, summary);
             }
-            if reading.is_lease() {
-                leases += 1;
-                continue;
-            }
-            let record = match self.record(&reading) {
-                Ok(record) => record,
-                Err(why) => {
-                    skipped += 1;
-                    if skipped <= NAMED_KEYS_MAX {
-                        self.progress.note(&format!("skipped {}: {why}", text::shown(key, false)));
-                    }
-                    continue;
-                }
-            };
-            keys += 1;
-            conflicts += u64::from(has_siblings(&reading));
-            out.write_all(&record).map_err(unwritten)?;
+            new.or(old).map_or(Ok(()), |entry| out.write_all(entry.output()).map_err(unwritten))
+        })?;
+        out.flush().map_err(unwritten)
+    }
+
+    fn count(&self, key: &Bytes, entry: &Entry, summary: &mut Summary) {
+        summary.counts_of(entry.kind).into_iter().flatten().for_each(|count| *count += 1);
+        if entry.kind == Kind::Skipped && summary.skipped <= NAMED_KEYS_MAX {
+            let why = String::from_utf8_lossy(&entry.text);
+            self.progress.note(&format!("skipped {}: {why}", text::shown(key, false)));
         }
-        out.flush().map_err(unwritten)?;
-        Ok(Summary { keys, conflicts, leases, skipped })
+    }
+
+    fn is_wanted(&self, key: &Bytes) -> bool {
+        self.after.as_ref().is_none_or(|after| key > after) && (self.filter)(key)
+    }
+
+    fn track(&self) -> Result<DecisionTracker, Stopped> {
+        Ok(future::block_on(self.client.track_decisions(self.prefix, self.patience))?)
+    }
+
+    fn cursor(&self, tracker: &DecisionTracker) -> Cursor {
+        Cursor { after: self.after.clone(), tracker: tracker.state().clone() }
     }
 
     fn list(&self, after: Option<&Bytes>) -> List {
         after.into_iter().fold(self.client.list(self.prefix).deadline(self.patience), List::after)
     }
-
-    /// Encodes a key, or says why the format cannot hold it.
-    fn record(&self, reading: &Reading) -> Result<Bytes, &'static str> {
-        match self.format {
-            Format::Custom(_) if has_siblings(reading) && !self.newest => Err(
-                "this format cannot hold its concurrent values; merge them, or add --newest to export only the newest",
-            ),
-            Format::Custom(encode) => encode(reading).ok_or("this format cannot represent it"),
-            Format::Json | Format::JsonWithContext => Ok((self.line(reading) + "\n").into()),
-        }
-    }
-
-    fn line(&self, reading: &Reading) -> String {
-        let (items, text) = (reading.items(), |bytes: &Bytes| Text::of(bytes, false));
-        let fields = FieldJson::list(&items, false);
-        let items = if self.newest { &items[items.len() - 1..] } else { &items };
-        let with_context = matches!(self.format, Format::JsonWithContext);
-        let is_list = with_context || items.len() > 1 && fields.is_none();
-        // In a map, each field has its own expiry time.
-        let expires = fields.is_none() && items.iter().any(|item| item.expires.is_some());
-        let expiry = || match Vec::from_iter(items.iter().map(|item| item.expires.map(|at| at.0))) {
-            times if times.len() == 1 => ExpiryJson::One(times[0]),
-            times => ExpiryJson::PerValue(times),
-        };
-        to_line(&RecordJson {
-            key: text(reading.key()),
-            value: (!is_list && fields.is_none()).then(|| text(&items[0].value)),
-            values: is_list.then(|| reading.values().iter().map(text).collect()),
-            context: reading.context().token().filter(|_| with_context).map(text::context_text),
-            expires_at_ms: expires.then(expiry),
-            fields,
-        })
-    }
 }
 
-fn has_siblings(reading: &Reading) -> bool {
-    reading.values().len() > 1 && !reading.is_map()
+fn sync(out: BufWriter<File>) -> io::Result<()> {
+    out.into_inner()?.sync_all()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn cannot(what: &str, path: &Path, error: io::Error) -> Error {
+    Error::Failed(format!("cannot {what} {}: {error}", path.display()))
+}
 
-    #[test]
-    fn export_resumes_after_its_last_complete_line() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("all.partial");
-        let long = "x".repeat(TAIL_BYTES as usize);
-        let whole = format!(
-            "{{\"key\":\"a\",\"value\":\"1\"}}\n{{\"key\":{{\"base64\":\"/w==\"}},\"value\":\"{long}\"}}\n"
-        );
-        for (text, kept, last) in [
-            ("", "", None),
-            ("{\"key\":", "", None),
-            (&whole, &whole, Some(&[0xff][..])),
-            (&format!("{whole}{{\"key\":\"c\",\"val"), &whole, Some(&[0xff])),
-            (&whole[..24], &whole[..24], Some(b"a")),
-        ] {
-            std::fs::write(&path, text).unwrap();
-            let (mut file, key) = reopen(&path).unwrap();
-            assert_eq!(key.as_deref(), last);
-            file.write_all(b"more").unwrap();
-            assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{kept}more"));
+fn unwritten(error: io::Error) -> Stopped {
+    Stopped::Other(Error::Failed(format!("cannot write the export: {error}")))
+}
+
+/// The error for an export to `path`. `advice` says how to continue it.
+fn explain(stopped: Stopped, path: &Path, scanned: &Scanned, advice: &str) -> Error {
+    let failed = format!("the export failed after {} keys", scanned.summary.keys);
+    match stopped {
+        Stopped::MustStartOver(why) => {
+            Error::Failed(format!("{failed}: {why}. Try again when the nodes are stable."))
         }
+        Stopped::Unread(why) => Error::Failed(format!("{failed}: {why}.{advice}")),
+        Stopped::Disk(error) => cannot("write", path, error),
+        Stopped::Other(error) => error,
     }
 }

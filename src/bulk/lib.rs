@@ -10,6 +10,7 @@ pub mod files;
 pub mod import;
 mod inserts;
 pub mod leases;
+mod rereads;
 mod siblings;
 
 use std::fmt::Display;

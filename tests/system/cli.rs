@@ -155,7 +155,7 @@ fn keys_are_listed_in_order_and_exported_for_an_import() {
     assert_eq!(
         std::fs::read_to_string(&file).unwrap(),
         text,
-        "the export resumes after the last complete line"
+        "a partial file without its cursor is exported again"
     );
     let imported = run(&["import", &file, "--json"], "").ok().json();
     assert_eq!(imported["unchanged"], 4, "{imported}");

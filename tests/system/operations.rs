@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_types, reason = "these tests do not depend on the order of a map")]
 
 mod backup;
+mod backup_transactions;
 mod delete_prefix;
 mod extreme_settings;
 mod health;

@@ -99,9 +99,8 @@ struct EndLine {
     end: Summary,
 }
 
-/// Writes a backup file under a temporary name, and renames it when it is complete.
+/// Writes a backup file under its [temporary name](files::partial).
 pub(super) struct Writer {
-    path: PathBuf,
     out: BufWriter<GzEncoder<File>>,
     hash: Xxh3,
     records: u64,
@@ -112,7 +111,7 @@ impl Writer {
         let file =
             File::options().write(true).create(true).truncate(true).mode(0o600).open(files::partial(path))?;
         let out = BufWriter::with_capacity(64 << 10, GzEncoder::new(file, Compression::fast()));
-        let mut writer = Writer { path: path.to_owned(), out, hash: Xxh3::new(), records: 0 };
+        let mut writer = Writer { out, hash: Xxh3::new(), records: 0 };
         writer.line(header)?;
         Ok(writer)
     }
@@ -131,8 +130,7 @@ impl Writer {
     pub(super) fn finish(mut self, keys: u64) -> io::Result<Summary> {
         let end = Summary { keys, records: self.records, checksum: checksum(&self.hash) };
         self.line(&EndLine { end: end.clone() })?;
-        self.out.into_inner()?.finish()?.sync_all()?;
-        files::complete(&self.path).map(|()| end)
+        self.out.into_inner()?.finish()?.sync_all().map(|()| end)
     }
 
     fn line(&mut self, content: &impl Serialize) -> io::Result<()> {
@@ -253,9 +251,9 @@ mod tests {
         let record = Record { key: vec![0xfe].into(), values };
         let mut writer = Writer::create(&path, &header).unwrap();
         writer.push(&record).unwrap();
-        assert!(!path.exists());
         writer.finish(1).unwrap();
-        let whole = std::fs::read(&path).unwrap();
+        assert!(!path.exists());
+        let whole = std::fs::read(files::partial(&path)).unwrap();
         let read = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             let (_, mut reader) = Reader::open(&path)?;

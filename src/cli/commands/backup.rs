@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[command(after_help = "\
 Reads each key from a majority of its replicas and saves all of its concurrent values, so the backup \
 contains every write that reached a majority before the backup began. It is not a point-in-time snapshot: \
-keys are read at different times. Leases are skipped.
+keys are read at different times. But it holds each transaction wholly or not at all. Leases are skipped.
 
 The first backup in a directory is full, the next 29 are incremental, and then the cycle repeats. An \
 incremental backup still reads every key, but stores only the changes. A backup that fails or is killed \

@@ -36,6 +36,9 @@ siblings, so such keys are left out and the exit code is 1. --newest exports the
 Output goes to FILE.partial, which is renamed to FILE when it is complete. Only you can read it. If an export fails, repeat the \
 command with --resume to continue where it stopped (JSON only).
 
+An export holds each transaction wholly or not at all. So if the cluster has ever run a transaction, an export to standard \
+output waits in a temporary file in TMPDIR until it is complete.
+
 Examples:
   starling export all.jsonl --lab ./lab
   starling export users.jsonl --prefix user: --lab ./lab
@@ -109,16 +112,17 @@ impl ExportArgs {
             progress: &progress,
         };
         let is_resp = self.format == Format::Resp;
-        let redis = match self.database {
+        let database = match self.database {
             None if is_resp && exporter.has_key(|key| first.excludes(key))? => {
                 progress.note(SELECT_WARNING);
-                &requested
+                None
             }
-            None => &first,
-            Some(_) => &requested,
+            database => database.or(Some(0)),
         };
-        let to_commands = |reading: &_| redis.commands(reading);
-        let format = if is_resp { export::Format::Custom(&to_commands) } else { exporter.format };
+        let in_order = redis(database);
+        let next = &|reading: &_| in_order.commands(reading);
+        let standalone = &|reading: &_| redis(database).commands(reading);
+        let format = if is_resp { export::Format::Custom { next, standalone } } else { exporter.format };
         let exporter = Exporter { format, ..exporter };
         let Summary { keys, conflicts, leases, skipped } = match is_stdout {
             false => exporter.to_file(&self.file, self.resume),
