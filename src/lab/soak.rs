@@ -13,6 +13,7 @@
 //! soak cannot be reproduced: the seed determines the faults and requests, but the operating system
 //! determines their timing. The history is therefore saved as [`evidence`], which can be checked again.
 
+pub mod bank;
 pub mod chaos;
 pub mod counts;
 pub mod event_recorder;
@@ -38,6 +39,7 @@ use starling_core::rng::Rng;
 
 use super::cluster::Lab;
 use super::record::{LabError, LabRecord};
+use bank::{Bank, RunningBank};
 use event_recorder::EventRecorder;
 use evidence::Evidence;
 use fault::FaultKind;
@@ -59,6 +61,7 @@ pub struct Soak {
     lab: Lab,
     client: Client,
     redis: Option<RedisWorkload>,
+    bank: Option<Bank>,
     recorder: Arc<EventRecorder>,
 }
 
@@ -78,19 +81,18 @@ impl Soak {
         let started = lab.start(say).and_then(|()| {
             let client = connect(&lab).map_err(LabError::Process)?;
             let redis = options.redis.then(|| RedisWorkload::open(&lab)).transpose();
-            Ok((
-                client,
-                redis.map_err(|error| LabError::Process(format!("cannot start a gateway: {error}")))?,
-            ))
+            let redis =
+                redis.map_err(|error| LabError::Process(format!("cannot start a gateway: {error}")))?;
+            Ok((client, redis, options.bank.then(|| Bank::open(&lab, say)).transpose()?))
         });
-        let (client, redis) = match started {
+        let (client, redis, bank) = match started {
             Ok(clients) => clients,
             Err(error) => {
                 lab.shutdown();
                 return Err(error);
             }
         };
-        Ok(Soak { options, lab, redis, recorder: EventRecorder::begin(&client), client })
+        Ok(Soak { options, lab, redis, bank, recorder: EventRecorder::begin(&client), client })
     }
 
     /// The options of this run.
@@ -108,7 +110,7 @@ impl Soak {
     /// Injects faults under client load until the duration has elapsed or `stop` is set. Then heals the
     /// cluster, requires it to serve the clients' final operations, stops the nodes and checks the history.
     pub fn run(self, stop: &AtomicBool) -> SoakReport {
-        let Soak { options, lab, client, redis, recorder } = self;
+        let Soak { options, lab, client, redis, bank, recorder } = self;
         let mut rng = Rng::from_number(options.seed);
         let (nemesis_rng, load_rng) = (rng.fork(), rng.fork());
         let replicas_change = options.faults.contains(&FaultKind::Members);
@@ -117,6 +119,7 @@ impl Soak {
         let history = History { replicas: replicas.into(), replicas_change, ..History::default() };
         let load_began = recorder.now();
         let redis = redis.map(|redis| redis.start(&recorder, &mut rng));
+        let bank = bank.map(|bank| bank.start(&recorder, &mut rng));
         let mut nemesis = Nemesis::new(lab, Arc::clone(&recorder), options.faults.clone(), nemesis_rng);
         let mut workload =
             load::run_during(&client, options.workload(), history, load_rng, &recorder, || {
@@ -131,6 +134,7 @@ impl Soak {
         recorder.set_status("waiting for the clients to finish");
         block_on(workload.stop());
         let (registers, redis_result) = redis.map_or((Vec::new(), Ok(())), RunningRedisWorkload::finish);
+        let (bank, bank_violations) = bank.map(RunningBank::finish).unzip();
         recorder.set_status("waiting for hints to be delivered");
         workload.history().hints = nemesis.await_hints();
         workload.history().set_replica_count(recorder.now(), nemesis.member_count().min(REPLICAS.into()));
@@ -143,14 +147,12 @@ impl Soak {
         let violation =
             |error| Violation::general(Invariant::Liveness, format!("the Redis workload failed: {error}"));
         nemesis_report.violations.extend(violations.into_iter().chain(redis_result.err().map(violation)));
+        nemesis_report.violations.extend(bank_violations.into_iter().flatten());
         let (events, lost_disks) = recorder.recorded();
         let (history, redis) =
             (History { lost_disks, ..history }, History { registers, ..History::default() });
-        SoakReport::of(
-            Evidence { options: options.to_string(), history, redis, events },
-            nemesis_report,
-            load,
-        )
+        let evidence = Evidence { options: options.to_string(), history, redis, events };
+        SoakReport { bank, ..SoakReport::of(evidence, nemesis_report, load) }
     }
 }
 

@@ -245,3 +245,13 @@ fn every_feature_is_checked_and_a_lost_write_would_be_found() {
         Ending::Unknown;
     assert!(violated(&evidence).contains(&Invariant::Liveness));
 }
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn bank_keeps_its_total_while_clients_and_nodes_are_killed() {
+    let (_turn, place) = (take_turn(), Place::new());
+    let flags = "soak --bank --seed 5 --seconds 15 --nodes 3 --clients 1 --faults kill --json";
+    let [_, result] = place.run(&Vec::from_iter(flags.split(' '))).ok().json_lines().try_into().unwrap();
+    let counts = result["bank"].as_object().unwrap();
+    assert!(counts.values().all(|count| count.as_u64() > Some(0)), "{counts:?}");
+}

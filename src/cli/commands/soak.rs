@@ -10,6 +10,7 @@ use serde::Serialize;
 use starling_check::invariants;
 use starling_core::units;
 use starling_lab::soak::Soak;
+use starling_lab::soak::bank::{BankCounts, teller};
 use starling_lab::soak::counts::Counts;
 use starling_lab::soak::event_recorder::EventRecorder;
 use starling_lab::soak::evidence::{Evidence, FILE};
@@ -83,11 +84,18 @@ pub(crate) struct SoakArgs {
     /// Also send Redis commands through three gateways, and check that they are linearizable
     #[arg(long)]
     redis: bool,
+    /// Also run a bank, whose clients are killed during their transactions, and check the total of every consistent read
+    /// and restored backup
+    #[arg(long)]
+    bank: bool,
+    /// Run as one of the bank's clients, on the lab in this directory
+    #[arg(long, value_name = "DIR", hide = true)]
+    teller: Option<PathBuf>,
     /// Directory for the cluster; the history and node logs are kept there
     #[arg(long, value_name = "DIR", value_parser = local_path())]
     dir: Option<PathBuf>,
     /// Check the history saved in this directory again, instead of running a soak
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "minutes", "seconds", "faults", "redis", "dir"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "minutes", "seconds", "faults", "redis", "bank", "dir"])]
     judge: Option<PathBuf>,
     /// Print JSON: one object for the run's options, and one for its result
     #[arg(long)]
@@ -114,6 +122,9 @@ impl SoakArgs {
             return self.check_again(dir);
         }
         let options = self.options()?;
+        if let Some(dir) = &self.teller {
+            return teller::run(dir, options.seed).map_err(Failure::failed);
+        }
         self.announce(&options);
         crate::private::set_umask();
         let mut temporary = None;
@@ -158,7 +169,7 @@ impl SoakArgs {
         }
         (options.nodes, options.clients, options.keys) = (self.nodes, self.clients, self.keys);
         options.value_size = self.value_size as usize;
-        options.redis = self.redis;
+        (options.redis, options.bank) = (self.redis, self.bank);
         if let Some(Faults(kinds)) = &self.faults {
             options.faults.clone_from(kinds);
         }
@@ -259,6 +270,13 @@ fn summary(report: &SoakReport) -> String {
             format!("{succeeded} succeeded, {unknown} unknown, {failed} failed"),
         ]);
     }
+    if let Some(BankCounts { transfers, killed_clients, reads, backups }) = report.bank {
+        rest.row(["bank transfers".to_owned(), format!("{transfers}, with {killed_clients} clients killed")]);
+        rest.row([
+            "bank totals checked".to_owned(),
+            format!("{reads} consistent reads, {backups} restored backups"),
+        ]);
+    }
     let mut checked = Columns::new(&["checked", ">count", ""]);
     for (invariant, count, unit) in check_counts::of_history(&evidence.history) {
         checked.row([invariant.name().to_owned(), count.to_string(), unit.to_owned()]);
@@ -334,6 +352,8 @@ struct ResultJson {
     operations: Counts,
     #[serde(skip_serializing_if = "Option::is_none")]
     redis_commands: Option<Counts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bank: Option<BankCounts>,
     faults: std::collections::BTreeMap<&'static str, u64>,
     killed_while_starting: u64,
     majorities_lost: u64,
@@ -373,6 +393,7 @@ impl ResultJson {
             seconds: report.loaded.as_secs_f64(),
             operations: report.counts,
             redis_commands: Counts::of_redis(&report.evidence.redis),
+            bank: report.bank,
             faults: report
                 .nemesis_report
                 .faults
@@ -417,7 +438,7 @@ mod tests {
     fn printed_command_reproduces_the_options() {
         for line in [
             "starling soak --seed 9 --seconds 30 --nodes 3 --clients 2 --keys 5 --value-size 0 --faults kill,cut",
-            "starling soak --seed 1 --seconds 300 --nodes 5 --clients 8 --keys 200 --value-size 100 --faults none",
+            "starling soak --seed 1 --seconds 300 --nodes 5 --clients 8 --keys 200 --value-size 100 --faults none --bank",
         ] {
             assert_eq!(parse(line).unwrap().options().unwrap().to_string(), line);
         }

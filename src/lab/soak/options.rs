@@ -26,6 +26,8 @@ pub struct SoakOptions {
     pub faults: Vec<FaultKind>,
     /// Whether to run the Redis workload too.
     pub redis: bool,
+    /// Whether to run the bank too.
+    pub bank: bool,
 }
 
 impl SoakOptions {
@@ -41,6 +43,7 @@ impl SoakOptions {
             value_size: 100,
             faults: FaultKind::ALL.to_vec(),
             redis: false,
+            bank: false,
         }
     }
 
@@ -62,7 +65,7 @@ impl fmt::Display for SoakOptions {
         let kinds: Vec<&str> = self.faults.iter().map(|kind| kind.name()).collect();
         write!(
             f,
-            "starling soak --seed {} --seconds {} --nodes {} --clients {} --keys {} --value-size {} --faults {}{}",
+            "starling soak --seed {} --seconds {} --nodes {} --clients {} --keys {} --value-size {} --faults {}{}{}",
             self.seed,
             self.duration.as_secs(),
             self.nodes,
@@ -71,6 +74,7 @@ impl fmt::Display for SoakOptions {
             self.value_size,
             if kinds.is_empty() { "none".to_owned() } else { kinds.join(",") },
             if self.redis { " --redis" } else { "" },
+            if self.bank { " --bank" } else { "" },
         )
     }
 }

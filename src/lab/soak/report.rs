@@ -8,6 +8,7 @@ use starling_check::history::{Ending, History};
 use starling_check::invariants::{self, Violation};
 use starling_core::time::Moment;
 
+use super::bank::BankCounts;
 use super::counts::Counts;
 use super::evidence::Evidence;
 use super::nemesis::NemesisReport;
@@ -22,6 +23,8 @@ pub struct SoakReport {
     pub nemesis_report: NemesisReport,
     /// Operations on plain values by outcome, excluding the final reads.
     pub counts: Counts,
+    /// What the bank did, if it ran.
+    pub bank: Option<BankCounts>,
     /// How long the load ran.
     pub loaded: Duration,
     /// The longest intervals without a successful operation.
@@ -50,7 +53,7 @@ impl SoakReport {
         let under_load = history.operations.partition_point(|operation| operation.invoked < load.end);
         let counts = Counts::of(&history.operations[..under_load]);
         let (loaded, gaps) = (load.end.since(load.start), Gaps::of(history, load));
-        SoakReport { evidence, nemesis_report, counts, loaded, gaps, violations }
+        SoakReport { evidence, nemesis_report, counts, bank: None, loaded, gaps, violations }
     }
 
     /// Checks saved evidence again.
