@@ -11,6 +11,7 @@ mod lost_disks;
 pub mod maps;
 mod registers;
 pub mod shared_keys;
+pub mod transactions;
 pub mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,6 +172,10 @@ pub struct History {
     pub owes_maps: bool,
     /// Keys on which clients combine all features.
     pub shared_keys: Vec<shared_keys::SharedKey>,
+    /// Keys that clients change in transactions.
+    pub key_groups: Vec<transactions::KeyGroup>,
+    /// Whether the healed cluster was asked to run a transaction and read those keys, and has not done so.
+    pub owes_transactions: bool,
     /// Whether an operation takes effect at most once, however often it is retried. False if node clocks
     /// differ by more than the deduplication window (the lifetime of an operation ID).
     pub retries_are_exact: bool,

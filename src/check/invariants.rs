@@ -23,7 +23,7 @@
 //! | 16 | [`liveness`] | | operations that a healthy cluster must complete |
 //! | 17 | | `bounds` | every record and response, and every node's queues and hints |
 //! | 18 | | `determinism` | the trace hashes of two runs |
-//! | 19 | | `no_garbage` | every disk at the end, in some seeds |
+//! | 19 | | `no_garbage` | every disk at the end: for locks always, for other garbage in some seeds |
 //! | 20 | | `requests_end` | every node's queues at the end |
 //! | 21 | | `hints_known` | every disk at the end |
 //! | 22 | | `honest_answers` | every write response, against the disks of the nodes it names |
@@ -41,6 +41,7 @@
 //! | 34 | [`maps`] | | every read of a map |
 //! | 35 | | `durable_outputs`, `durable_results` | every message and response, against the sender's synced log; atomic reads, against the replicas' logs |
 //! | 36 | | `preconditions`, `keyed_attempts`, `first_fast_ballots`, `decided_keys` | every output of a node, against the messages that it has received |
+//! | 37 | [`transactions`] | `lock_order` | all requests on the keys of transactions; every request for a lock |
 //!
 //! Each checker's tests include histories that violate its invariant: a checker that cannot fail is
 //! worthless.
@@ -73,6 +74,7 @@ pub mod registers;
 pub mod regular_reads;
 pub mod shared_keys;
 mod supersession;
+pub mod transactions;
 pub mod watches;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,6 +154,8 @@ pub enum Invariant {
     DurableOutputs,
     /// 36: a node acts only once it has the replies that the action needs.
     Preconditions,
+    /// 37: transactions are strictly serializable.
+    Transactions,
 }
 
 impl Invariant {
@@ -195,6 +199,7 @@ impl Invariant {
             Invariant::Maps => 34,
             Invariant::DurableOutputs => 35,
             Invariant::Preconditions => 36,
+            Invariant::Transactions => 37,
         }
     }
 
@@ -239,6 +244,7 @@ impl Invariant {
             Invariant::Maps => "a map has the fields that were added and not removed",
             Invariant::DurableOutputs => "nothing leaves a node before it is durable",
             Invariant::Preconditions => "a node waits for the replies that it needs",
+            Invariant::Transactions => "transactions are strictly serializable",
         }
     }
 
@@ -283,6 +289,7 @@ impl Invariant {
             Invariant::Maps => "a map has the fields that were added and not removed",
             Invariant::DurableOutputs => "nothing leaves a node before it is durable",
             Invariant::Preconditions => "a node waits for the replies that it needs",
+            Invariant::Transactions => "transactions are strictly serializable",
         }
     }
 }
@@ -331,7 +338,7 @@ pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// The invariants that clients can observe, with their checkers. A checker normally reports only the first
 /// violation on each key.
-pub const CHECKERS: [(Invariant, Checker); 21] = [
+pub const CHECKERS: [(Invariant, Checker); 22] = [
     (Invariant::NoLostWrite, no_lost_write::check),
     (Invariant::OneDotOneValue, one_dot_one_value::check),
     (Invariant::NoResurrection, no_resurrection::check),
@@ -353,6 +360,7 @@ pub const CHECKERS: [(Invariant, Checker); 21] = [
     (Invariant::SharedKeys, shared_keys::check),
     (Invariant::Leases, leases::check),
     (Invariant::Maps, maps::check),
+    (Invariant::Transactions, transactions::check),
 ];
 
 /// Runs all checkers on a history.

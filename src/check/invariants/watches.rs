@@ -4,6 +4,7 @@
 //! The watch covers all keys. For a register it may report only values that Paxos has chosen. The last report of
 //! each key is compared with a final read, even if the value has expired.
 
+mod lists;
 mod skips;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         .chain(outdated)
         .chain(out_of_order(history, watch))
         .chain(undecided_states(history, watch))
+        .chain(lists::check(history, watch))
         .collect()
 }
 

@@ -78,7 +78,7 @@ pub(super) fn check(history: &History, watch: &Watched) -> Vec<Violation> {
 
 /// Whether a report is marked that is later than `started`, and no later than the one with index `past`. An earlier
 /// attempt of the write may have been the one that was skipped.
-fn is_marked(reports: &[&Report], started: Moment, past: Option<usize>) -> bool {
+pub(super) fn is_marked(reports: &[&Report], started: Moment, past: Option<usize>) -> bool {
     let candidates = past.map_or(reports, |past| &reports[..=past]);
     candidates.iter().any(|report| report.has_skipped && report.at >= started)
 }
