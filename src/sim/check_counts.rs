@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use starling_check::history::{Action, Ending, History};
 use starling_check::invariants::{CHECKERS, Invariant};
+use starling_core::wire::client::Outcome;
 
 /// For each invariant, the number of items that its checker examined in a run. [`unit()`] says what the items
 /// are.
@@ -36,6 +37,7 @@ pub fn unit(invariant: Invariant) -> &'static str {
         Invariant::SharedKeys => "operations on shared keys",
         Invariant::Leases => "lease terms",
         Invariant::Maps => "reads of maps",
+        Invariant::Transactions => "committed writes of several keys",
         _ => "runs",
     }
 }
@@ -104,6 +106,9 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     counts.insert(Invariant::SharedKeys, operations.sum());
     counts.insert(Invariant::Leases, history.leases.len() as u64);
     counts.insert(Invariant::Maps, history.maps.iter().map(|map| map.reads.len() as u64).sum());
+    let transactions = history.key_groups.iter().flat_map(|group| &group.transactions);
+    let spanning = transactions.filter(|one| one.outcome == Outcome::Committed && one.writes.len() > 1);
+    counts.insert(Invariant::Transactions, spanning.count() as u64);
     counts.insert(Invariant::DeletionsForgotten, u64::from(seen.has_awaited_gc_rounds));
     for invariant in [Invariant::ExactSiblings, Invariant::Convergence] {
         counts.insert(invariant, history.final_reads.len() as u64);

@@ -16,6 +16,7 @@ pub mod honest_contexts;
 pub mod incarnations;
 pub mod issued_dots;
 pub(crate) mod keyed_attempts;
+pub(crate) mod lock_order;
 pub mod message_encoding;
 pub(crate) mod no_garbage;
 pub mod one_process;

@@ -20,7 +20,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Applied, Change, Compact, Dot, OperationId, Record, Refusal, VersionVector};
+use starling_core::causality::{
+    Applied, Change, Compact, Dot, Lock, OperationId, Record, Refusal, VersionVector,
+};
 use starling_core::id::{Lsn, NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -231,6 +233,11 @@ impl Observer {
             }
             DiskRequest::Update { key, change: Change::Merge { record, .. }, .. } => {
                 let (number, merged) = (self.number(key), RecordSummary::of(record));
+                if let Some(ballot) =
+                    record.accepted().filter(|_| record.lock().and_then(Lock::decision).is_some())
+                {
+                    self.key_writes[number].add_decision(ballot);
+                }
                 if let Some(evidence) = self.key_writes[number].add_state(&merged) {
                     self.report(Invariant::HonestContexts, host, key, (now, now), &evidence);
                 }

@@ -151,7 +151,8 @@ impl BugInjector {
     /// Applies the client settings of the bug's profile.
     pub(super) fn tune_clients(&self, clients: &mut Clients) {
         if let Some(entry) = self.entry {
-            // The shared-key, lease and map clients are expensive, so they run only if the profile enables them.
+            // The shared-key, lease, map and transaction clients are expensive, so they run only if the profile enables them.
+            clients.transactors = false;
             (clients.sharers, clients.lessees, clients.map_editors) = (false, false, false);
             // Most bugs need requests on nodes that the library's routing would avoid.
             clients.routed_per_mille = 0;

@@ -46,4 +46,5 @@ probes! {
     ;
     "retry is forgotten": Applied::Refused(Refusal::Forgotten),
     "late increment": Applied::Changed { record, .. } if record.has_late_increments(),
+    "transaction leaves a decision": Applied::Changed { record, .. } if record.lock().is_some() && !record.is_locked(),
 }

@@ -19,13 +19,15 @@ const FOCUSES: [Focus; 10] = [
     (3, &[Echo, Clog], |clients| (clients.map_editors, clients.weights[4]) = (true, 40)),
     (3, &[Aim, Rot, LostDisk], |clients| clients.page_keys = Some(1)),
     (4, &[Aim, Ring, Rot, LostDisk], |_| {}),
-    (4, &[Ring, Partition], |clients| clients.odd_level_per_mille = 400),
+    (4, &[Ring, Partition], |clients| (clients.odd_level_per_mille, clients.transactors) = (400, true)),
     (4, &[Partition, Echo], |clients| (clients.sloppy_per_mille, clients.adder) = (500, true)),
     (3, &[Delay, ClientLoss, Clog, Stop], |clients| {
-        (clients.keyed_per_mille, clients.attempts_max) = (500, 4)
+        (clients.keyed_per_mille, clients.attempts_max, clients.transactors) = (500, 4, true)
     }),
     (3, &[Crash, Backup, Clone, Clog], |clients| clients.direct_reader = true),
-    (3, &[Crash, Sync, CrashApplied], |clients| (clients.swappers, clients.watcher) = (true, true)),
+    (3, &[Crash, Sync, CrashApplied], |clients| {
+        (clients.swappers, clients.watcher, clients.transactors) = (true, true, true)
+    }),
     (4, &[Partition, Delay], |clients| {
         (clients.sharers, clients.swappers) = (true, true);
         (clients.atomic_clients, clients.atomic_clients_read) = (true, true);

@@ -1,6 +1,7 @@
 //! The trace of a run: a hash of all events and, optionally, lines of text.
 
 mod line;
+mod steps;
 mod traffic;
 
 use std::fmt::Write as _;
@@ -164,7 +165,7 @@ pub(super) fn show_record(record: &Record) -> String {
         };
         let _ = write!(text, "{separator}{value}@{:04x}", sibling.dot.actor.0 >> 48);
     }
-    text + "]"
+    text + "]" + &record.lock().map_or(String::new(), |lock| format!(" with {}", steps::show_lock(lock)))
 }
 
 /// The last digits of a request id, enough to tell requests apart. Repairs have no id.
@@ -303,24 +304,24 @@ fn show_antientropy_message(antientropy: &AntiEntropyMessage) -> String {
 
 fn show_write(write: &client::Write) -> String {
     let word = |text: &Bytes| format!(" {}", show_key(text));
+    let attempt = if write.attempt > 1 { format!(", attempt {}", write.attempt) } else { String::new() };
     let (verb, arguments) = match &write.mutation {
         Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => ("put", word(value)),
         Mutation::Delete { .. } | Mutation::DeleteIf { .. } => ("delete", String::new()),
         Mutation::Increment { by } => ("increment", format!(" {by}")),
         Mutation::Map(edit) => ("map edit", edit.name().into_iter().chain(&edit.value).map(word).collect()),
         Mutation::Step(step) => {
-            return format!("{} {step:?}, attempt {}", show_key(&write.key), write.attempt);
+            return steps::show_step(&write.key, step) + &attempt;
         }
         Mutation::Fetch => ("fetch", String::new()),
         Mutation::Replace(replace) => ("replace", replace.value.iter().map(word).collect()),
     };
     format!(
-        "{verb} {}{arguments} {}, w={}{}{}",
+        "{verb} {}{arguments} {}, w={}{}{attempt}",
         show_key(&write.key),
         if write.mutation.context().is_some() { "with its context" } else { "blind" },
         show_level(write.w),
         if write.sloppy { ", sloppy" } else { "" },
-        if write.attempt > 1 { format!(", attempt {}", write.attempt) } else { String::new() },
     )
 }
 
@@ -351,6 +352,7 @@ pub(super) fn show_request(request: &Request) -> String {
             )
         }
         Request::Key(KeyRequest::Explain { key }) => format!("explain {}", show_key(key)),
+        Request::Node(NodeRequest::Hold(hold)) => steps::show_hold(hold),
         Request::Range(other) => format!("{other:?}"),
         Request::Node(other) => format!("{other:?}"),
         Request::Server(other) => format!("{other:?}"),
@@ -389,6 +391,8 @@ pub(super) fn show_answer(answer: &Answer) -> String {
             };
             Vec::from_iter(inserted.outcomes.iter().map(show)).join(", ")
         }
+        Answer::Stepped(stepped) => steps::show_stepped(stepped),
+        Answer::Busy => "busy".to_owned(),
         Answer::Direct(None) => "declined".to_owned(),
         Answer::Direct(Some(reply)) => {
             let show = |state: &Result<Held, Skipped>| match state {

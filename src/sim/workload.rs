@@ -20,6 +20,7 @@ mod profile;
 mod shared_keys;
 mod swaps;
 mod tasks;
+mod transactions;
 mod watches;
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -150,6 +151,12 @@ impl Workload {
         }
         for number in (0..maps::CLIENTS).filter(|_| profile.map_editors) {
             self.start_anywhere(hosts, move |sim| maps::run(sim, uses_expiry, is_aimed, number == 0));
+        }
+        let shared = Rc::default();
+        for (role, patience, deadline) in transactions::CLIENTS.into_iter().filter(|_| profile.transactors) {
+            let plan = self.plan(hosts, Duration::from_millis(patience), Duration::from_millis(deadline));
+            let shared = Rc::clone(&shared);
+            self.start(plan, move |sim| transactions::run(sim, shared, role, uses_expiry));
         }
     }
 

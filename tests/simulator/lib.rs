@@ -13,6 +13,7 @@ mod ring_agreement;
 
 mod scenarios;
 mod shrink;
+mod transactions;
 
 /// The same allocator as the binary, which makes the simulator faster.
 #[global_allocator]

@@ -202,6 +202,11 @@ impl KeyWrites {
         Some(format!("the register state of {ballot:?} names {unknown}, which is not a write of this key"))
     }
 
+    /// Adds the ballot of a state with a decision. A commit leaves its mark even if it does not write its primary.
+    pub fn add_decision(&mut self, ballot: Ballot) {
+        self.ballot_dots.insert(Dot { actor: ballot.actor, at: Timestamp(ballot.round) });
+    }
+
     fn is_known(&self, dot: Dot) -> bool {
         self.writes.contains_key(&dot) || self.ballot_dots.contains(&dot)
     }

@@ -2,7 +2,7 @@
 //!
 //! Clients cannot see garbage that is kept for ever, but it wastes space. Once everything has healed and writes have
 //! stopped, no disk may keep a tombstone, an expired value, spare pins or context entries, or the bookkeeping of hints,
-//! rebuilds and ring changes.
+//! rebuilds and ring changes. Nor may it keep the lock or decision of a transaction.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use starling_core::time::{Moment, WallTime};
 use starling_storage::op::MetaKey::*;
 
 use crate::host::Host;
+use crate::trace::show_record;
 
 /// How many pins, and how many context entries without a sibling, a record may keep. See `docs/design/repair-and-gc.md`.
 const SPARE_PINS: usize = 8;
@@ -40,4 +41,13 @@ pub(crate) fn check(host: &mut Host, now: Moment) -> Option<Violation> {
     let garbage = record.or(entry.map(|(key, value)| format!("{key:?}: {value:x}")))?;
     let evidence = format!("{} has garbage with all replicas back: {garbage}", host.config.name);
     Some(Violation::general(Invariant::DeletionsForgotten, evidence))
+}
+
+/// Reports the first lock or decision on a host's disk.
+pub(crate) fn check_locks(host: &mut Host) -> Option<Violation> {
+    // A disk reports corruption only once, and its node must be the one to find it.
+    let records = if host.disk.is_rotten() { return None } else { host.disk.records() };
+    let (key, record) = records.into_iter().find(|(_, record)| record.lock().is_some())?;
+    let evidence = format!("{} still has {} after healing", host.config.name, show_record(&record));
+    Some(Violation { key: Some(key), ..Violation::general(Invariant::DeletionsForgotten, evidence) })
 }

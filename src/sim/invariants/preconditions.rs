@@ -8,19 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Change, OperationId, PutKind, RecordHash};
+use starling_core::causality::{Change, OperationId, PutKind, RecordHash, Step};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::client::{
-    Answer, KeyRequest, Level, NodeRequest, Outcome, RangeRequest, ReadAnswer, Request, Written,
+    Answer, KeyRequest, Level, NodeRequest, Outcome, RangeRequest, ReadAnswer, ReadMode, Request, Written,
 };
 use starling_core::wire::gc::GcMessage::{Agreed, Commit, Propose};
 use starling_core::wire::gossip::Body;
 use starling_core::wire::keys::KeysMessage;
 use starling_core::wire::peer::PeerMessage::{self, *};
 use starling_core::wire::peer::Purpose;
+use starling_core::wire::transaction::Stepped;
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::slots::table::SlotStatus::{Closed, Readable};
@@ -77,7 +78,8 @@ pub(crate) struct Preconditions {
     time_of_input: WallTime,
     /// The slot that the current input is about, if the node must refuse it.
     refused: Option<Slot>,
-    is_serving_a_forward: bool,
+    /// The forwarded request in the current input.
+    served_forward: Option<KeyRequest>,
 }
 
 impl Preconditions {
@@ -91,7 +93,11 @@ impl Preconditions {
     ) {
         self.time_of_input = node.membership().time(clocks).now;
         self.refused = slot_to_refuse(node, input);
-        self.is_serving_a_forward = matches!(input, Input::Peer { message: Forward { .. }, .. });
+        self.served_forward = if let Input::Peer { message: Forward { ask, .. }, .. } = input {
+            Some(ask.clone())
+        } else {
+            None
+        };
         match input {
             Input::Client { request: Request::Key(KeyRequest::Write(write)), .. }
             | Input::Peer { message: Forward { ask: KeyRequest::Write(write), .. }, .. } => {
@@ -166,7 +172,11 @@ impl Preconditions {
                     .1
                     .insert(service, (now, *digest));
             }
-            Forward { .. } if self.is_serving_a_forward => return Some("forwards a forwarded request"),
+            Forward { ask, .. }
+                if self.served_forward.as_ref().is_some_and(|served| !is_other_release(ask, served)) =>
+            {
+                return Some("forwards a forwarded request");
+            }
             Forward { ask, .. } => _ = self.forwarded.insert(ask.key().clone(), now),
             Gc(Commit { slot, digest, epoch, removed, marks_before, .. }) => {
                 let view = Some(node.ring_view()?.slot(*slot)).filter(|view| view.digest == *digest)?;
@@ -210,8 +220,12 @@ impl Preconditions {
                 _,
                 Answer::Written(Written { found: Some(_), .. })
                 | Answer::ConditionFailed { .. }
-                | Answer::Read(_),
+                | Answer::Read(_)
+                | Answer::Stepped(Stepped::Released { decision: None }),
             ) => &[Service::Read, Service::Stored, Service::StoredLater],
+            (_, Answer::Stepped(Stepped::Refused | Stepped::Released { .. })) => {
+                &[Service::Stored, Service::StoredLater]
+            }
             // A coordinator that has lost time would let the value expire early.
             (Request::Key(KeyRequest::Write(write)), _)
                 if write.expires().is_some() && write.mutation.as_replace().is_none() =>
@@ -239,6 +253,14 @@ impl Preconditions {
                 Answer::ConditionFailed { is_final: true, .. }
                 | Answer::Read(ReadAnswer { available: true, .. }),
             ) => has(Level::Majority, old, 0) && has(Level::Majority, new, 0),
+            // Any evidence justifies refusing a lock, or calling a key busy: the client only tries again.
+            (Request::Key(KeyRequest::Write(write)), Answer::Stepped(Stepped::Refused))
+                if matches!(write.mutation.as_step(), Some(Step::Lock { .. })) =>
+            {
+                true
+            }
+            (_, Answer::Stepped(_)) => has(Level::Majority, old, 0) && has(Level::Majority, new, 0),
+            (Request::Key(KeyRequest::Read(read)), Answer::Busy) => read.mode == ReadMode::Peek,
             // A coordinator answers the repetition of an increment from memory.
             (Request::Key(KeyRequest::Write(write)), _)
                 if write.mutation.is_increment() && write.attempt > 1 =>
@@ -335,4 +357,10 @@ fn slot_to_refuse(node: &Node, input: &Input) -> Option<Slot> {
         _ => return None,
     };
     (!is_open || view.slot(slot).digest != *digest).then_some(slot)
+}
+
+/// Whether `ask` is a release of the node's own settler, which any input can set off.
+fn is_other_release(ask: &KeyRequest, served: &KeyRequest) -> bool {
+    let served = served.as_write().map(|write| write.operation);
+    ask.as_write().is_some_and(|write| write.mutation.is_release() && Some(write.operation) != served)
 }

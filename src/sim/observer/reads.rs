@@ -144,10 +144,12 @@ impl Reads {
         // A restarted write-back can make the read start over, and discard the replies that it had.
         self.active.iter_mut().for_each(|active| active.is_unclear |= active.write_backs.contains(&request));
         let is_new = self.numbers.insert(request);
-        if let Some(new_read) = &mut self.beginning {
+        // Any input can also make the settler read another key.
+        if let Some(new_read) = self.beginning.as_mut().filter(|new_read| new_read.key == *key) {
             new_read.request = Some(request);
         } else if let Some(ticket) = self.replied
-            && let Some(active) = self.active.iter_mut().find(|active| active.ticket == Some(ticket))
+            && let Some(active) =
+                self.active.iter_mut().find(|active| active.ticket == Some(ticket) && active.key == *key)
         {
             active.request.get_or_insert(request);
         } else if is_new && self.may_ask_more {
@@ -206,9 +208,13 @@ impl Reads {
         answer: &Answer,
         opened: ContextSecret<'_>,
     ) -> Option<(Bytes, Moment, String)> {
-        let Answer::Read(read) = answer else { return None };
+        let read = match answer {
+            Answer::Read(read) => Some(read).filter(|read| read.available),
+            Answer::Busy => None,
+            _ => return None,
+        };
         // An immediate refusal answers the current input, not an earlier copy of the same message.
-        if self.beginning.take_if(|new_read| new_read.origin == origin && !read.available).is_some() {
+        if self.beginning.take_if(|new_read| new_read.origin == origin && read.is_none()).is_some() {
             return None;
         }
         // A duplicated message starts two reads with the same origin, and this response may belong to either.
@@ -218,7 +224,7 @@ impl Reads {
             std::mem::take(&mut self.active).into_iter().partition(|active| active.origin == origin);
         self.active = others;
         let (key, since) = these.first().map(|active| (active.key.clone(), active.since))?;
-        let wrong = if read.available { wrong_with(&these, read, &key, opened) } else { None };
+        let wrong = read.and_then(|read| wrong_with(&these, read, &key, opened));
         these.truncate(these.len() - 1);
         self.active.extend(these.into_iter().map(|active| ActiveRead { is_unclear: true, ..active }));
         wrong.map(|evidence| (key, since, evidence))

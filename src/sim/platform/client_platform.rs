@@ -1,4 +1,4 @@
-//! Wraps a virtual or real platform, to choose a client's coordinators and count its requests.
+//! Wraps a virtual or real platform, to choose a client's coordinators count its requests, and let it die.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,7 +13,7 @@ use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{ClientFrame, NodeRequest, Problem, Request};
+use starling_core::wire::client::{ClientFrame, KeyRequest, NodeRequest, Problem, Request};
 
 use super::lock;
 
@@ -37,11 +37,19 @@ pub(crate) struct ClientPlatform {
     route: Mutex<(Route, Rng)>,
     /// The number of requests sent, except those for the topology.
     requests: Arc<AtomicU32>,
+    /// How many more steps of transactions reach the network.
+    steps_left: Arc<AtomicU32>,
 }
 
 impl ClientPlatform {
     pub(crate) fn new(inner: Arc<dyn Platform>, route: Route, rng: Rng) -> Arc<ClientPlatform> {
-        Arc::new(ClientPlatform { inner, route: Mutex::new((route, rng)), requests: Arc::default() })
+        let (route, steps_left) = (Mutex::new((route, rng)), Arc::new(AtomicU32::new(u32::MAX)));
+        Arc::new(ClientPlatform { inner, route, requests: Arc::default(), steps_left })
+    }
+
+    /// Drops the steps of transactions after this many more, as if the client had died.
+    pub(crate) fn limit_steps(&self, steps: u32) {
+        self.steps_left.store(steps, Ordering::Relaxed);
     }
 
     pub(crate) fn set_route(&self, route: Route) {
@@ -73,9 +81,10 @@ impl Platform for ClientPlatform {
 
     fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
         let (dial, requests) = (self.inner.dial(address), Arc::clone(&self.requests));
+        let steps_left = Arc::clone(&self.steps_left);
         Box::pin(async move {
             let link = dial.await?;
-            Ok(Link { sender: Box::new(CountingSender { inner: link.sender, requests }), ..link })
+            Ok(Link { sender: Box::new(CountingSender { inner: link.sender, requests, steps_left }), ..link })
         })
     }
 
@@ -95,10 +104,20 @@ impl Platform for ClientPlatform {
 struct CountingSender {
     inner: Box<dyn RequestSender>,
     requests: Arc<AtomicU32>,
+    steps_left: Arc<AtomicU32>,
 }
 
 impl RequestSender for CountingSender {
     fn send(&self, frame: ClientFrame) -> Result<(), Problem> {
+        if let Request::Key(KeyRequest::Write(write)) = &frame.request
+            && write.mutation.as_step().is_some()
+            && self
+                .steps_left
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+                .is_err()
+        {
+            return Ok(());
+        }
         let count = u32::from(!matches!(frame.request, Request::Node(NodeRequest::Topology)));
         self.inner.send(frame)?;
         self.requests.fetch_add(count, Ordering::Relaxed);

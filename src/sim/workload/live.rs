@@ -192,6 +192,7 @@ fn profile(LiveOptions { keys, think_max, has_features, .. }: LiveOptions) -> Pr
         direct_reader: has_features,
         sharers: has_features,
         map_editors: has_features,
+        transactors: has_features,
         ..Profile::default()
     }
 }

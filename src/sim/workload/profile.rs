@@ -76,6 +76,8 @@ pub(crate) struct Profile {
     pub(crate) sharers: bool,
     /// Whether the map clients run.
     pub(crate) map_editors: bool,
+    /// Whether the transaction clients run.
+    pub(crate) transactors: bool,
     /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
     pub(crate) awaits_gc_rounds: bool,
     /// Whether the run ends with values that live for hours, and with restarts.
@@ -170,6 +172,7 @@ impl Profile {
             keyed_per_mille: [0, 0, 100, 500][rng.index(4)],
             ends_with_sessions: rng.chance(SESSIONS_PER_MILLE),
             late_repeats_per_mille: [0, 300][rng.index(2)],
+            transactors: rng.chance(FEATURE_PER_MILLE),
             awaits_gc_rounds,
             ..self
         }
@@ -191,6 +194,7 @@ impl Profile {
             inserter: true,
             sharers: true,
             map_editors: true,
+            transactors: true,
             ..self
         }
     }
@@ -199,7 +203,7 @@ impl Profile {
     pub(crate) fn has_ttls(&self) -> bool {
         self.expirer
             || self.lessees
-            || self.clocks_agree && (self.swappers || self.sharers || self.map_editors)
+            || self.clocks_agree && (self.swappers || self.sharers || self.map_editors || self.transactors)
     }
 
     /// Resets the node limits to their defaults.

@@ -25,6 +25,7 @@ use crate::invariants::bounds;
 use crate::invariants::honest_answers::Named;
 use crate::invariants::incarnations::Starts;
 use crate::invariants::issued_dots::Dots;
+use crate::invariants::lock_order;
 use crate::invariants::pinned_retries::PinnedRetries;
 use crate::invariants::ring_history::RingHistory;
 use crate::invariants::views_agree::{self, View};
@@ -83,6 +84,7 @@ impl Checkers {
         self.outputs.entry(index).or_default().input((node, disk), (now, clocks), input);
         self.observer.input(index, now, input, &mut self.dots);
         let Input::Client { session, id, request, .. } = input else { return None };
+        self.violations.extend(lock_order::check(request, now));
         matches!(request, Request::Key(_))
             .then(|| Admission { request: (*session, *id), in_flight: node.resource_usage().requests })
     }

@@ -22,6 +22,7 @@ const REQUESTS_MAX: Duration = Duration::from_secs(60);
 
 /// Checks the invariants that clients cannot observe, and stops at the first that is violated.
 pub(super) fn run(world: &mut World) {
+    liveness::await_unlocked(world);
     world.run_until(REQUESTS_MAX, |world| {
         world.cluster.hosts.nodes().all(|node| requests_end::is_at_rest(node.resource_usage()))
     });

@@ -190,6 +190,13 @@ pub(super) fn await_gc(world: &mut World) {
     });
 }
 
+/// Waits until no disk has a lock or a decision.
+pub(super) fn await_unlocked(world: &mut World) {
+    if world.clients.workload.profile.transactors {
+        poll(world, GC_MAX, COMPARE_EVERY, |hosts, _| hosts.iter_mut().find_map(no_garbage::check_locks));
+    }
+}
+
 /// Checks that the replicas of all keys are equal. The clients compare only the keys of the main workload,
 /// and not those of the probes (the clients that test one feature each, such as counters or registers).
 fn check_disks_equal(hosts: &mut Hosts) -> Option<Violation> {

@@ -107,6 +107,10 @@ fn liveness_phase(world: &mut World) {
     if world.cluster.is_ok() {
         world.clients.workload.history().hints = liveness::hints(&world.cluster.hosts).collect();
     }
+    // Without a request, a node finds a lock only once it is older than node time.
+    if world.clients.workload.is_idle() && world.clients.workload.history().retries_are_exact {
+        liveness::await_unlocked(world);
+    }
     if world.cluster.is_ok() && world.clients.workload.is_idle() {
         world.clients.workload.after_last_write();
         world.flush_clients();

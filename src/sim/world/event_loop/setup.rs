@@ -61,8 +61,8 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     }
     #[cfg(feature = "planted-bugs")]
     planted.tune_clients(&mut profile);
-    if profile.sharers && options.rate.is_none() {
-        // Slow the ordinary clients down, so that the shared-key clients do not make the run more expensive.
+    if (profile.sharers || profile.transactors) && options.rate.is_none() {
+        // Slow the ordinary clients down, so that those clients do not make the run more expensive.
         profile.think_max *= 2;
     }
     let steps = swarm.kinds.contains(&FaultKind::Step);
