@@ -30,6 +30,7 @@ mod oracle;
 mod random_histories;
 mod registers;
 mod tester;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
