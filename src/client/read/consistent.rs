@@ -58,6 +58,7 @@ pub(crate) async fn pass(
 /// The keys of the later pass that may have changed since the earlier one.
 pub(crate) fn changed(earlier: &Pass, later: &Pass) -> Vec<Bytes> {
     let is_same = |now: &Reading| {
+        starling_core::planted!(RevisionsNotCompared => return now.revision.is_some());
         now.revision.is_some() && earlier.get(now.key()).is_some_and(|before| before.revision == now.revision)
     };
     later.values().filter(|reading| !is_same(reading)).map(|reading| reading.key().clone()).collect()
@@ -84,6 +85,7 @@ impl<'a> ConsistentRead<'a> {
             let began = self.cluster.now();
             let later = self.pass(keys.clone()).await?;
             let (failed, pass_time) = (changed(&earlier, &later), self.cluster.now().since(began));
+            starling_core::planted!(SeveralBusyKeysGot if failed.len() > 1 => break later.into_values().chain(ManyReads::all(self.cluster, failed, ReadMode::Values, self.options()?).await?).map(|reading| (reading.key().clone(), reading)).collect());
             match &failed[..] {
                 [] => break later,
                 [busy] if let Some(found) = self.around_get(busy, &later).await? => break found,
@@ -103,6 +105,7 @@ impl<'a> ConsistentRead<'a> {
         let got = ManyReads::all(self.cluster, vec![busy.clone()], ReadMode::Values, self.options()?).await?;
         let mut after = self.pass(before.keys().filter(|key| *key != busy).cloned().collect()).await?;
         let is_steady = changed(before, &after).is_empty();
+        starling_core::planted!(BusyKeyAfterThePasses => return Ok(Some(before.clone().into_iter().chain([(busy.clone(), got[0].clone())]).collect())));
         after.extend(got.into_iter().map(|reading| (busy.clone(), reading)));
         Ok(is_steady.then_some(after))
     }
@@ -139,6 +142,7 @@ impl<'a> ConsistentRead<'a> {
                 r: Level::Majority,
                 includes_deleted: true,
             };
+            starling_core::planted!(TombstonesUnlisted => let ask = ListKeys { includes_deleted: false, ..ask });
             let page = list_keys(self.cluster, ask, self.options()?).await?;
             decided += page.keys.len().saturating_sub(page.undecided.len());
             keys.extend(page.keys);

@@ -80,6 +80,7 @@ impl Attempt<'_> {
         let mut results = Vec::from_iter(calls.iter_mut().map(|call| run_function(call, &mut entries)));
         let writes = self.writes(entries)?;
 
+        starling_core::planted!(ReadsValidatedBeforeLocking => conflict_on(changed(&peeked.clone(), &self.peek(std::mem::take(&mut peeked).into_keys().collect()).await?))?);
         self.lock_written(&writes, &read).await?;
         peeked.retain(|key, _| !self.locks.has(key));
         let reread = self.peek(peeked.keys().cloned().collect()).await?;
@@ -93,6 +94,7 @@ impl Attempt<'_> {
         {
             return Err(Failure::Aborted);
         }
+        starling_core::planted!(ReadersSkipTheCommit if only_reads && keyed_operation.is_none() => return Ok(results));
         // Even without a write, only a commit shows that no node has taken the locks away.
         match self.locks.commit(writes, keyed_operation, self.options()).await {
             Ok(Committed::Yes) => {}
@@ -112,7 +114,9 @@ impl Attempt<'_> {
 
     async fn lock_contended(&self, contended: &BTreeSet<Bytes>) -> Result<Pass, Failure> {
         let mut read = Pass::new();
-        for (key, access) in self.keys.iter().filter(|(key, _)| contended.contains(*key)) {
+        let keys = Vec::from_iter(self.keys.iter().filter(|(key, _)| contended.contains(*key)));
+        starling_core::planted!(LocksAwaitedInAnyOrder => let keys = keys.into_iter().rev().collect());
+        for (key, access) in keys {
             let basis = if *access == Access::Update { Basis::Current } else { Basis::Unread };
             match self.locks.take(key, (basis, None), true, self.options()).await? {
                 Locked::Yes(found) => read.extend(found.map(|found| (key.clone(), *found))),

@@ -40,7 +40,9 @@ pub(super) async fn run(
         let options = CommonOptions { wait_for_owners, ..CommonOptions::new(&cluster.options.deadlines) };
         let keys = keys_of(batch);
         // All repetitions must commit on the same primary, to find each other's marks.
-        contended.extend(batch[0].function.operation.and(keys.keys().next().cloned()));
+        let primary = batch[0].function.operation.and(keys.keys().next().cloned());
+        starling_core::planted!(RepetitionsChooseTheirPrimary => let primary = None);
+        contended.extend(primary);
         let needed = *lock(ballot_time) * (PATIENCE_BALLOTS + contended.len()) as u32;
         let least = PATIENCE_MIN + Duration::from_millis(keys.len() as u64);
         patience = patience.max(needed).clamp(least, patience_max(keys.len()));

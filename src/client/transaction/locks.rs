@@ -101,6 +101,7 @@ impl<'a> Locks<'a> {
         options: CommonOptions,
     ) -> Result<Locked, WriteError> {
         let (Locks { owner, patience, .. }, primary) = (self, lock(&self.held).primary.clone());
+        starling_core::planted!(AllLocksWait => let waits = true);
         let step = Step::Lock { owner: *owner, patience: *patience, primary, staged, basis, waits };
         let plan = Plan { computed_at: Some(self.time), ..self.plan(key, step, options) };
         // A lock changes no value, even if its outcome is unknown.
@@ -145,6 +146,7 @@ impl<'a> Locks<'a> {
                 return Err(WriteError::unknown(problem));
             }
         };
+        starling_core::planted!(RepetitionsApplied => if let Stage::InDoubt(own) = &self.stage { self.stage = Stage::Decided(own.clone()) });
         Ok(committed)
     }
 
@@ -163,6 +165,7 @@ impl<'a> Locks<'a> {
             Stage::Decided(secondaries) => settlement.conclude(Some(secondaries)),
             Stage::Unlocked => settlement.conclude(None),
         }
+        starling_core::planted!(UnknownCommitsDiscarded if matches!(self.stage, Stage::InDoubt(_)) => settlement.conclude(None));
         let options = CommonOptions {
             wait_for_owners: Duration::ZERO,
             ..CommonOptions::new(&self.cluster.options.deadlines)

@@ -53,6 +53,8 @@ impl Settlement {
 
     /// The next lock to release, and whether to apply it. `None` until more responses have arrived.
     pub fn next_release(&mut self) -> Option<(LockId, bool)> {
+        let is_confirmed = self.in_flight == 0 && !self.has_failed;
+        planted!(DecisionsForgottenEarly => let is_confirmed = true);
         let release = match self.stage {
             Stage::New => {
                 self.stage = Stage::Asking;
@@ -61,7 +63,7 @@ impl Settlement {
             Stage::Asking => return None,
             Stage::Releasing { has_decision } => match self.waiting.pop_first() {
                 Some(release) => release,
-                None if has_decision && self.in_flight == 0 && !self.has_failed => {
+                None if has_decision && is_confirmed => {
                     self.stage = Stage::Releasing { has_decision: false };
                     (self.primary.clone(), true)
                 }

@@ -111,6 +111,7 @@ impl Get {
         planted!(ReadsSkipWriteBack => let is_atomic = query.read.atomic == Some(true));
         if record.is_register() && query.is_of_majority(env) && query.read.mode != ReadMode::Context {
             env.observe_lock(&query.read.key, &record);
+            planted!(PeeksIgnoreLocks if query.read.mode == ReadMode::Peek && record.is_locked() => return self.answer(Some(&record.shown_at(env.node.node_time())), replies, env));
             if query.finds_busy(&record) {
                 return self.answer(Some(&record), replies, env);
             }
@@ -118,6 +119,7 @@ impl Get {
             // an increment that the state is missing.
             let is_chosen = record.is_complete() && holders(env).status() == QuorumStatus::Reached;
             planted!(UnsettledStatesShown => let is_chosen = true);
+            planted!(GetsIgnoreLocks if is_chosen => return self.answer(Some(&record), replies, env));
             if !is_chosen || record.is_locked() {
                 let state = PendingState { query: query.clone(), record, epoch, replies, is_chosen };
                 return Ok(Progress::Replaced(Successor::RegisterRead(Box::new(state))));

@@ -18,6 +18,7 @@ mod ring_changes;
 mod shared_keys;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use std::time::Duration;
 
@@ -528,6 +529,7 @@ pub fn all() -> impl Iterator<Item = &'static Entry> {
         maps::ENTRIES,
         outages::ENTRIES,
         outputs::ENTRIES,
+        transactions::ENTRIES,
     ]
     .into_iter()
     .flatten()

@@ -8,6 +8,7 @@ mod crowded;
 mod features;
 mod outages;
 mod ring_changes;
+mod transactions;
 
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ pub(super) use self::outages::*;
 pub(super) use self::ring_changes::{
     DEPARTURES, FIVE_REPLICAS, REPLICA_CHANGES, RING_CHANGES, RING_COPIES, RING_GC, RING_SCHEDULES,
 };
+pub(super) use self::transactions::{LATE_STEPS, LOSSY_TRANSACTIONS, TRANSACTIONS};
 use super::super::faults::{FaultKind, Swarm};
 use super::super::network::NetworkConditions;
 use super::super::workload::Profile as Clients;

@@ -137,6 +137,7 @@ impl Step {
 
     /// Whether `lock` is this step's own.
     pub(super) fn concerns(&self, lock: &Lock) -> bool {
+        planted!(ReleasesIgnoreDots if matches!(self, Step::Release { .. }) => return true);
         match self {
             Step::Lock { owner, .. } => lock.owner == *owner,
             Step::Commit { dot, .. } | Step::Release { dot, .. } => lock.dot == *dot,
@@ -146,6 +147,7 @@ impl Step {
 
 impl Basis {
     pub(super) fn holds(self, shown: &Record) -> bool {
+        planted!(LocksIgnoreRevisions => return true);
         match self {
             Basis::Revision(revision) => !shown.is_map() && Expected::Revision(revision).holds(shown),
             Basis::Current => !shown.is_map(),
@@ -224,12 +226,14 @@ impl Parts {
         let own = self.lock.as_deref_mut().filter(|lock| proposed.step.concerns(lock));
         match (&proposed.step, own) {
             (Step::Lock { staged, .. }, Some(lock)) => {
+                planted!(LocksClearStagedWrites => if let LockRole::Secondary { staged, .. } = &mut lock.role { *staged = None });
                 if let LockRole::Secondary { staged: place @ None, .. } = &mut lock.role {
                     place.clone_from(staged);
                 }
                 Decision::Done(lock.dot)
             }
             (Step::Lock { owner, patience, primary, staged, basis, .. }, None) => {
+                planted!(LocksReplaceDecisions => self.lock.take_if(|lock| lock.decision().is_some()));
                 if self.lock.is_some() {
                     return Decision::Locked;
                 }
@@ -245,6 +249,7 @@ impl Parts {
             (Step::Commit { .. }, Some(lock)) if lock.decision().is_some() => Decision::Done(lock.dot),
             (Step::Commit { write, secondaries, .. }, own) => {
                 let is_primary = own.is_some_and(|lock| lock.role == LockRole::Primary);
+                planted!(CommitsWithoutLocks if self.operations.find(proposed.operation).is_none() => let is_primary = true);
                 if let Some(decision) = self.earlier_commit(proposed, is_primary, shown, now) {
                     return decision;
                 }
@@ -255,6 +260,7 @@ impl Parts {
                 if write.is_some() || !secondaries.is_empty() {
                     self.leave_mark(operation, dot_of(ballot), !is_keyed);
                 }
+                planted!(CommitsLeaveNoMark if !is_keyed => self.operations.remove(operation));
                 // With an idempotency key, only the decision shows the client that the commit is its own.
                 let role = LockRole::Decision { secondaries: secondaries.clone() };
                 let lock = self.unlock(ballot).filter(|_| is_keyed || !secondaries.is_empty());
@@ -262,6 +268,7 @@ impl Parts {
                 Decision::Done(dot_of(ballot))
             }
             (Step::Release { dot, apply }, own) => {
+                planted!(AbortsRemoveDecisions if own.is_some() && !apply => return { self.lock = None; Decision::Done(*dot) });
                 if own.is_some_and(|lock| *apply || lock.decision().is_none())
                     && let Some(lock) = self.unlock(ballot)
                     && let Some(write) = lock.staged().filter(|_| *apply)

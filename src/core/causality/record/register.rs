@@ -391,6 +391,7 @@ impl Parts {
         now: WallTime,
     ) -> Decision {
         let has_session = matches!(write.guard, Guard::Atomic(_)) && !write.is_keyed;
+        planted!(WritesIgnoreLocks => let is_locked = false);
         match self.earlier_decision(write.operation, write.is_keyed, has_session, shown) {
             // A refusal shows the value, which the transaction may have replaced.
             None | Some(Decision::Refused) if is_locked => return Decision::Locked,
@@ -405,6 +406,7 @@ impl Parts {
         // A map can become a register in a race. Only an overwrite may then replace it with a value.
         let flattens_map = shown.is_map() && write.value.is_some() && write.guard.depends_on_values();
         if write.guard.holds(shown) && !flattens_map {
+            planted!(WritesRemoveDecisions => self.lock = None);
             self.store(ballot, write, shown);
             self.leave_mark(write.operation, dot, has_session);
             return Decision::Done(dot);

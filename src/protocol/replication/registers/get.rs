@@ -71,6 +71,7 @@ impl RegisterGet {
     ) -> Result<Progress, Problem> {
         env.observe_lock(&self.query.read.key, record);
         let (query, now) = (&self.query, env.node.node_time());
+        planted!(GetsWaitOnce if self.first_lock.is_some() => self.first_lock = record.locked_at().map(|lock| Ballot { round: 0, ..lock }));
         if !record.is_locked() || query.finds_busy(record) {
             query.answer(Some(record), replies, env)?;
         } else if self.first_lock.is_some() && self.first_lock < record.locked_at() {

@@ -106,6 +106,7 @@ impl Settler {
             let settlement =
                 self.settlements.entry(primary.clone()).or_insert_with(|| Settlement::new(primary.clone()));
             if lock != primary {
+                planted!(SecondariesDiscardedFirst if !settlement.is_waiting() => settlement.conclude(None));
                 settlement.add(lock.clone());
             }
             *due = now + RETRY_AFTER;
