@@ -229,7 +229,7 @@ impl Shared {
 
     fn check_total(&self, what: &str, readings: &[Reading]) {
         if let Err(wrong) = accounts::check_total(readings) {
-            self.violated(Invariant::Registers, format!("{what} of the bank has {wrong}"));
+            self.violated(Invariant::Transactions, format!("{what} of the bank has {wrong}"));
         }
     }
 
