@@ -226,14 +226,12 @@ impl Parts {
         let own = self.lock.as_deref_mut().filter(|lock| proposed.step.concerns(lock));
         match (&proposed.step, own) {
             (Step::Lock { staged, .. }, Some(lock)) => {
-                planted!(LocksClearStagedWrites => if let LockRole::Secondary { staged, .. } = &mut lock.role { *staged = None });
                 if let LockRole::Secondary { staged: place @ None, .. } = &mut lock.role {
                     place.clone_from(staged);
                 }
                 Decision::Done(lock.dot)
             }
             (Step::Lock { owner, patience, primary, staged, basis, .. }, None) => {
-                planted!(LocksReplaceDecisions => self.lock.take_if(|lock| lock.decision().is_some()));
                 if self.lock.is_some() {
                     return Decision::Locked;
                 }

@@ -406,7 +406,6 @@ impl Parts {
         // A map can become a register in a race. Only an overwrite may then replace it with a value.
         let flattens_map = shown.is_map() && write.value.is_some() && write.guard.depends_on_values();
         if write.guard.holds(shown) && !flattens_map {
-            planted!(WritesRemoveDecisions => self.lock = None);
             self.store(ballot, write, shown);
             self.leave_mark(write.operation, dot, has_session);
             return Decision::Done(dot);

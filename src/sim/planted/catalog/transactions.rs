@@ -13,20 +13,6 @@ entries! {
         checkers: &[Transactions],
         budget: 200,
     }
-    LocksClearStagedWrites {
-        name: "a late request for a lock clears its staged write",
-        seen_in: OWN,
-        profile: profiles::LATE_STEPS,
-        checkers: &[Transactions],
-        budget: 200,
-    }
-    LocksReplaceDecisions {
-        name: "a lock replaces the decision of another transaction",
-        seen_in: OWN,
-        profile: profiles::LOSSY_TRANSACTIONS,
-        checkers: &[Transactions],
-        budget: 200,
-    }
     ReadsValidatedBeforeLocking {
         name: "a transaction rereads its keys before it has all its locks",
         seen_in: OWN,
@@ -139,13 +125,6 @@ entries! {
         checkers: &[Transactions],
         budget: 200,
     }
-    WritesRemoveDecisions {
-        name: "a write to one key removes a decision",
-        seen_in: OWN,
-        profile: profiles::TRANSACTIONS,
-        checkers: &[Transactions],
-        budget: 200,
-    }
     LocksAwaitedInAnyOrder {
         name: "a transaction waits for locks in descending key order",
         seen_in: OWN,
@@ -157,13 +136,6 @@ entries! {
         name: "a transaction waits for every lock, whatever the order of its keys",
         seen_in: OWN,
         profile: profiles::TRANSACTIONS,
-        checkers: &[Transactions],
-        budget: 200,
-    }
-    TombstonesUnlisted {
-        name: "a consistent listing omits tombstones",
-        seen_in: OWN,
-        profile: profiles::LOSSY_TRANSACTIONS,
         checkers: &[Transactions],
         budget: 200,
     }

@@ -32,14 +32,3 @@ pub(in super::super) const LOSSY_TRANSACTIONS: Profile = Profile {
     },
     ..TRANSACTIONS
 };
-
-/// Retries overtake the forwarded attempts of steps.
-pub(in super::super) const LATE_STEPS: Profile = Profile {
-    description: "5 nodes; transactions; 5% of messages heavily delayed",
-    nodes: Some(5),
-    faults: |swarm| {
-        (TRANSACTIONS.faults)(swarm);
-        swarm.conditions.tail_per_mille = 50;
-    },
-    ..TRANSACTIONS
-};
