@@ -1,7 +1,7 @@
 //! `update`, `update_merging`, atomic updates and contexts.
 
 use starling::protocol::causality::Revision;
-use starling::protocol::wire::client::{ReadAnswer, Written};
+use starling::protocol::wire::client::ReadAnswer;
 
 use super::*;
 
@@ -169,9 +169,8 @@ fn atomic_get_in_the_batch_of_an_unknown_write_can_be_repeated() {
         Cluster::start(3, move |_, _| match (requests.fetch_add(1, Ordering::Relaxed), found(&[])) {
             // The get joins the update while that fetches the key's state.
             (0, Answer::Read(absent)) => {
-                let Answer::Written(fetched) = committed(0) else { unreachable!() };
-                let found = Some(Box::new(ReadAnswer { revision: Some(Revision::UNWRITTEN), ..absent }));
-                Reaction::Later(SHORT, Answer::Written(Written { dot: None, found, ..fetched }))
+                let fetched = ReadAnswer { revision: Some(Revision::UNWRITTEN), ..absent };
+                Reaction::Later(SHORT, Answer::Read(fetched))
             }
             _ => Reaction::Answer(unknown(Code::Timeout)),
         });

@@ -278,7 +278,7 @@ fn received_over_long_frame_closes_the_link() {
         let error = link.receiver.next_batch(&mut Vec::new()).await.unwrap_err();
         assert!(matches!(error, LinkError::FrameTooLong(_)), "{error}");
         let reason = connection.closed().await.to_string();
-        assert!(reason.contains("at most 2097152 are allowed"), "{reason}");
+        assert!(reason.contains("at most 3670016 are allowed"), "{reason}");
         assert_serves(&server).await;
     });
 }
