@@ -66,7 +66,7 @@ pub enum Condition {
     Member(String, MemberState),
 }
 
-/// What a transaction has left on a key.
+/// The lock or decision that a transaction has left on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockState {
     Locked,

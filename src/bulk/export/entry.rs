@@ -1,4 +1,4 @@
-//! What an export writes and counts for one key.
+//! The output and the counts of an export for one key.
 
 use std::io;
 

@@ -45,7 +45,7 @@ const TICK: Duration = Duration::from_millis(20);
 /// Once the total is wrong, it usually stays wrong.
 const VIOLATIONS_MAX: usize = 5;
 
-/// What the bank has done.
+/// The counts of the bank's operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct BankCounts {
     /// Transfers whose clients learned that they had committed.

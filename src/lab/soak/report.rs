@@ -23,7 +23,7 @@ pub struct SoakReport {
     pub nemesis_report: NemesisReport,
     /// Operations on plain values by outcome, excluding the final reads.
     pub counts: Counts,
-    /// What the bank did, if it ran.
+    /// The bank's counts, if it ran.
     pub bank: Option<BankCounts>,
     /// How long the load ran.
     pub loaded: Duration,
