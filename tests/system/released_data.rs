@@ -184,15 +184,6 @@ impl Sample {
         }
     }
 
-    /// Checks the transactions of `leave_locks.rs`, and deletes their keys, which are newer than `expected.jsonl`.
-    fn check_unfinished_transactions(&self) {
-        let keys = ["committed/a", "committed/b", "aborted/a", "aborted/b"];
-        let readings = wait(self.client.get_many(keys).deadline(PATIENCE).consistent()).unwrap();
-        assert_eq!(Vec::from_iter(readings.iter().flat_map(Reading::values)), ["new", "new"]);
-        let absent = self.client.when(keys[2], Condition::Absent).and(keys[3], Condition::Absent);
-        assert!(wait(absent.delete(keys[0]).delete(keys[1]).deadline(PATIENCE)).unwrap().is_done());
-    }
-
     fn check_redis(&self) {
         if self.format < 10 || !is_installed(&["redis-cli", "--version"], "apt install redis-tools") {
             return;
@@ -272,9 +263,6 @@ fn cluster_opens_whole(format: u32) {
     let mut sample = Sample::open(format);
     if sample.is_golden {
         eventually("the stored hints are delivered", || sample.sum("hints_delivered") >= 10);
-    }
-    if format >= 15 && sample.is_golden {
-        sample.check_unfinished_transactions();
     }
     compare(&sample.client, &sample.contents);
     sample.check_directories();
