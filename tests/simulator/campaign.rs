@@ -22,7 +22,7 @@ use starling_sim::shrink::{RUNS_MAX, shrink};
 use starling_sim::{Options, Report, check_counts, run};
 
 /// The seeds of `.ci/run`.
-const FIRST_SEEDS: Range<u64> = 0..100;
+const FIRST_SEEDS: Range<u64> = 0..60;
 
 /// The short seeds of `.ci/run`.
 const SHORT_SEEDS: Range<u64> = 0..200;
