@@ -227,6 +227,8 @@ bugs! {
     SeveralBusyKeysGot,
     /// Not in the catalogue: found by a scenario.
     PrefixDeletionTrustsTombstones,
+    /// Not in the catalogue: found by a scenario.
+    ExpiredValuesNotDeleted,
     /// Not in the catalogue: found by the simulator's failover test.
     StallsUnnoticed,
     /// Not in the catalogue: found by the simulator's test of slow nodes.

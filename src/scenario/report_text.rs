@@ -66,6 +66,7 @@ pub(super) fn request(operation: &ClientOperation) -> String {
         ClientOperation::Atomic { updates, .. } => match &updates.change {
             AtomicChange::Add(number) => format!("increment {number}"),
             AtomicChange::Overwrite(value) => format!("set {value}"),
+            AtomicChange::Delete => "delete".to_owned(),
         },
         ClientOperation::Increment { number, .. } => format!("increment {number}"),
         ClientOperation::Get { .. } => "get".to_owned(),

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
-use starling_client::{AskError, AtomicKey, Client, Name, Put, ReadError, Transacted, WriteError};
+use starling_client::{
+    AskError, AtomicEntry, AtomicKey, Client, Name, Put, ReadError, Transacted, WriteError,
+};
 use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
 use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome, Problem, Written};
@@ -165,6 +167,7 @@ impl Requests {
                 }
                 (AtomicChange::Add(by), None) => key.increment(*by, None).await.map(drop),
                 (AtomicChange::Overwrite(value), _) => key.set(value.clone(), None).await,
+                (AtomicChange::Delete, _) => key.update(AtomicEntry::delete).await,
             };
             match result {
                 Ok(()) => {}

@@ -283,6 +283,7 @@ pub struct AtomicUpdates {
 pub enum AtomicChange {
     Add(i64),
     Overwrite(String),
+    Delete,
 }
 
 impl Scenario {

@@ -62,7 +62,7 @@ pub const VERBS: &[Verb] = &[
         arguments: 1,
         shared: &["w", "sloppy", "strict", "if-value"],
         prompt_only: &["context", "if-version"],
-        scenario_only: &["blind", "with", "times", "once", "bulk"],
+        scenario_only: &["blind", "with", "times", "once", "bulk", "atomic"],
         usage: "delete KEY [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] \
                 [if-value=OLD|if-version=NUMBER] [via=NAME] [deadline=2s]",
     },

@@ -356,6 +356,7 @@ pub(crate) fn found(siblings: &[Sibling]) -> Answer {
         expires: None,
         others_expire: Vec::new(),
         is_lease: false,
+        has_expired: false,
         revision: None,
         fields: Vec::new(),
     })

@@ -25,6 +25,8 @@ pub struct AtomicEntry {
     pub(crate) is_changed: bool,
     /// Whether a change would also replace other, older values.
     pub(crate) has_siblings: bool,
+    /// Whether the key stores an expired value. A node whose time is a little behind still shows it, so a delete must write.
+    has_expired: bool,
 }
 
 impl AtomicEntry {
@@ -40,6 +42,7 @@ impl AtomicEntry {
             revision: None,
             is_changed: false,
             has_siblings: false,
+            has_expired: false,
         }
     }
 
@@ -49,6 +52,7 @@ impl AtomicEntry {
             lease: snapshot.is_lease.then(|| snapshot.value.clone()).flatten(),
             revision,
             has_siblings: snapshot.has_siblings,
+            has_expired: snapshot.has_expired,
             ..AtomicEntry::new(snapshot.value.clone(), snapshot.expires, now)
         }
     }
@@ -129,7 +133,8 @@ impl AtomicEntry {
 
     /// Deletes the value, along with its expiry time and any concurrent values.
     pub fn delete(&mut self) {
-        self.is_changed |= self.value.take().is_some();
+        starling_core::planted!(ExpiredValuesNotDeleted => self.has_expired = false);
+        self.is_changed |= self.value.take().is_some() || self.has_expired;
         (self.expires, self.has_siblings) = (None, false);
     }
 

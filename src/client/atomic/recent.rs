@@ -69,6 +69,7 @@ mod tests {
             revision: Revision::UNWRITTEN,
             has_siblings: false,
             is_lease: false,
+            has_expired: false,
         };
         (0..3_000_u32).for_each(|key| recent.insert(&key.to_le_bytes(), &snapshot, now));
         let mut take = |key: u32, now| recent.take(&key.to_le_bytes(), now);

@@ -34,6 +34,8 @@ pub(crate) struct Snapshot {
     /// Whether the key has other values besides `value`, its newest.
     pub(crate) has_siblings: bool,
     pub(crate) is_lease: bool,
+    /// Whether the key still stores a value that has expired.
+    pub(crate) has_expired: bool,
 }
 
 impl Snapshot {
@@ -45,6 +47,7 @@ impl Snapshot {
             revision: found.revision?,
             has_siblings: found.values.len() > 1,
             is_lease: found.is_lease,
+            has_expired: found.has_expired,
         })
     }
 
@@ -56,6 +59,7 @@ impl Snapshot {
             revision: reading.revision.map_or(Revision::UNWRITTEN, Revision::in_any_epoch),
             has_siblings: reading.values().len() > 1,
             is_lease: reading.is_lease,
+            has_expired: reading.has_expired,
         }
     }
 
@@ -119,7 +123,15 @@ impl Updater {
                     && expires.is_some()
                     && self.snapshot.as_ref().is_some_and(|before| before.is_lease && before.value == value);
                 let revision = response.dot.map(|dot| Revision::of_writes(&[(dot, value.is_some())]));
-                revision.map(|revision| Snapshot { value, expires, revision, has_siblings: false, is_lease })
+                let (has_siblings, has_expired) = (false, false);
+                revision.map(|revision| Snapshot {
+                    value,
+                    expires,
+                    revision,
+                    has_siblings,
+                    is_lease,
+                    has_expired,
+                })
             }
         };
         is_applied

@@ -28,6 +28,7 @@ pub struct Reading {
     expires: Option<WallTime>,
     others_expire: Vec<Option<WallTime>>,
     pub(crate) is_lease: bool,
+    pub(crate) has_expired: bool,
     fields: Vec<FieldTag>,
     has_skipped: bool,
     /// Set only by a peek that has not found the key busy.
@@ -52,6 +53,7 @@ impl Reading {
             expires: answer.expires,
             others_expire: answer.others_expire,
             is_lease: answer.is_lease,
+            has_expired: answer.has_expired,
             fields: answer.fields,
             has_skipped: false,
             revision: answer.revision,
@@ -195,6 +197,7 @@ impl From<Reading> for ReadAnswer {
             expires: reading.expires,
             others_expire: reading.others_expire,
             is_lease: reading.is_lease,
+            has_expired: reading.has_expired,
             revision: None,
             fields: reading.fields,
         }
@@ -224,6 +227,7 @@ mod tests {
             expires: None,
             others_expire: Vec::new(),
             is_lease: false,
+            has_expired: false,
             revision: None,
             fields: Vec::new(),
         };
@@ -253,6 +257,7 @@ mod tests {
             expires: Some(WallTime(61_000)),
             others_expire: Vec::new(),
             is_lease: false,
+            has_expired: false,
             revision: None,
             fields: Vec::new(),
         };

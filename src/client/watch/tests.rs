@@ -44,6 +44,7 @@ fn state(values: &[u64], context: &[u64]) -> ReadAnswer {
         expires: None,
         others_expire: Vec::new(),
         is_lease: false,
+        has_expired: false,
         revision: None,
         fields: Vec::new(),
     }

@@ -287,6 +287,9 @@ pub struct ReadAnswer {
     /// Whether the only value is a lease.
     #[doc(hidden)]
     pub is_lease: bool,
+    /// Whether a stored value is left out because it has expired.
+    #[doc(hidden)]
+    pub has_expired: bool,
     /// The key's revision. Set only for an atomic update, a lock or a peek.
     pub revision: Option<Revision>,
     /// Which of the values are map entries, sorted by dot.

@@ -135,6 +135,8 @@ pub fn agreed(states: impl IntoIterator<Item = (NodeId, Option<WallTime>, Held)>
         expires,
         others_expire,
         is_lease,
+        // Only a coordinator may say that a value has expired.
+        has_expired: false,
         revision,
         fields: Vec::new(),
     })

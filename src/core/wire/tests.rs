@@ -212,6 +212,7 @@ fn read(expires: Option<WallTime>, others_expire: &[Option<WallTime>]) -> ReadAn
         expires,
         others_expire: others_expire.to_vec(),
         is_lease: false,
+        has_expired: false,
         revision: None,
         fields: Vec::new(),
     }

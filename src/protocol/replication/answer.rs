@@ -52,6 +52,7 @@ pub(super) fn shown_at(
         expires,
         others_expire,
         is_lease,
+        has_expired: expiring.is_some_and(|stored| stored.expires_within(WallTime::default()..=time)),
         revision: None,
         fields: record.map(|record| record.field_tags().to_vec()).unwrap_or_default(),
     }

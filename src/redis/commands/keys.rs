@@ -9,9 +9,7 @@ use crate::value;
 
 pub(super) fn del(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {
     let existed = entry.value().is_some();
-    if existed {
-        entry.delete();
-    }
+    entry.delete();
     Ok(existed.into())
 }
 

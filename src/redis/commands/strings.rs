@@ -30,7 +30,9 @@ pub(super) fn setnx(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Repl
 }
 
 pub(super) fn getdel(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {
-    Ok(read_string(entry)?.inspect(|_| entry.delete()).into())
+    let old = read_string(entry)?;
+    entry.delete();
+    Ok(old.into())
 }
 
 pub(super) fn getex(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {

@@ -72,6 +72,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     if repeat.is_some() && (!is_repeatable || scenario.is_bulk || condition.is_some()) {
         return Err(invalid("times and once apply only to atomic updates and to plain puts and deletes"));
     }
+    let has_write_options = scenario.is_bulk || scenario.once.is_some();
     let updates = |change| AtomicUpdates { change, times: scenario.times.unwrap_or(1), once: scenario.once };
     let operation = match action {
         Action::Set(_)
@@ -82,6 +83,14 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         Action::Set(value) if atomic => {
             ClientOperation::Atomic { key, updates: updates(AtomicChange::Overwrite(text(&value))) }
         }
+        Action::Delete
+            if atomic && (sloppy || w != Level::Majority || condition.is_some() || has_write_options) =>
+        {
+            return Err(invalid(
+                "an atomic delete cannot be combined with w, sloppy, a condition, bulk or once",
+            ));
+        }
+        Action::Delete if atomic => ClientOperation::Atomic { key, updates: updates(AtomicChange::Delete) },
         Action::Increment(number) if atomic => {
             ClientOperation::Atomic { key, updates: updates(AtomicChange::Add(number)) }
         }

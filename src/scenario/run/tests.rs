@@ -68,6 +68,7 @@ impl ScenarioTarget for Forgetful {
                 expires: None,
                 others_expire: Vec::new(),
                 is_lease: false,
+                has_expired: false,
                 revision: None,
                 fields: Vec::new(),
             }),

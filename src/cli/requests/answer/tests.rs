@@ -46,6 +46,7 @@ fn read(values: Vec<Sibling>) -> ReadAnswer {
         expires: None,
         others_expire: Vec::new(),
         is_lease: false,
+        has_expired: false,
         revision: None,
         fields: Vec::new(),
     }

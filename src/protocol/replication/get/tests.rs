@@ -22,6 +22,7 @@ fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
         expires: None,
         others_expire: Vec::new(),
         is_lease: false,
+        has_expired: false,
         revision: None,
         fields: Vec::new(),
     })
