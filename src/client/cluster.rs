@@ -47,6 +47,7 @@ use self::view::ClusterView;
 use super::lock::lock;
 use super::options::Settings;
 use super::platform::{Link, Platform};
+use super::positions::Positions;
 
 /// A node whose dial has taken longer than this counts as [`Reachability::Doubtful`].
 const DIAL_DOUBTFUL_AFTER: Duration = Duration::from_millis(100);
@@ -91,6 +92,9 @@ pub(super) struct Cluster {
     /// Falls if the direct reads of [`Get::atomic`](crate::Get::atomic) fail, as they do for keys that are being written.
     pub(super) atomic_read_credit: DirectReadCredit,
     pub(super) vectors: OpenVectors,
+    pub(super) positions: Arc<Positions>,
+    /// No consistent read places a hold before this time.
+    pub(super) next_hold_at: Mutex<Moment>,
     /// Whether a topology refresh has been requested. Stays set if the refresh task is busy, so that the
     /// request is not lost.
     refresh_requested: AtomicBool,
@@ -172,6 +176,8 @@ impl Cluster {
             first_reads: AtomicU32::new(0),
             direct_read_credit: DirectReadCredit::default(),
             atomic_read_credit: DirectReadCredit::default(),
+            positions: Arc::default(),
+            next_hold_at: Mutex::default(),
             vectors: OpenVectors::default(),
             refresh_requested: AtomicBool::new(false),
             refresh_event: Event::new(),

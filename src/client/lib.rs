@@ -45,6 +45,7 @@ mod operation;
 mod options;
 #[doc(hidden)]
 pub mod platform;
+mod positions;
 mod read;
 mod requests;
 mod results;

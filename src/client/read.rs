@@ -105,7 +105,7 @@ impl Reader<'_> {
     fn record(&self, verdict: &Verdict) {
         self.cluster.direct_read_credit.record(!matches!(verdict, Verdict::Skipped(Skipped::Declined)));
         if self.options.atomic == Some(true) {
-            self.cluster.atomic_read_credit.record(matches!(verdict, Verdict::Agreed(_)));
+            self.cluster.atomic_read_credit.record(matches!(verdict, Verdict::Agreed(..)));
         }
     }
 
@@ -119,13 +119,13 @@ impl Reader<'_> {
         direct.deadline = deadline;
         let verdict = direct.final_verdict(cluster, key, |direct| direct.hedge_at(cluster)).await;
         match verdict.inspect(|verdict| self.record(verdict)) {
-            Some(Verdict::Agreed(answer)) => return Ok((answer, sender)),
+            Some(Verdict::Agreed(answer, _)) => return Ok((answer, sender)),
             Some(_) => return self.ask_coordinator(started, options, &[]).await,
             None => {}
         }
         let (slow_replicas, mut has_ended) = (direct.slow_replicas(), false);
         let late = async {
-            if let Some(Verdict::Agreed(answer)) = direct.final_verdict(cluster, key, |_| deadline).await {
+            if let Some(Verdict::Agreed(answer, _)) = direct.final_verdict(cluster, key, |_| deadline).await {
                 return Ok((answer, sender));
             }
             has_ended = true;
@@ -137,7 +137,7 @@ impl Reader<'_> {
         if matches!(first, Err(ReadError::Unavailable(_)))
             && !has_ended
             && options.wait_for_owners >= options.deadline
-            && let Some(Verdict::Agreed(answer)) = direct.final_verdict(cluster, key, |_| deadline).await
+            && let Some(Verdict::Agreed(answer, _)) = direct.final_verdict(cluster, key, |_| deadline).await
         {
             return Ok((answer, sender));
         }

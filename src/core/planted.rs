@@ -223,6 +223,7 @@ bugs! {
     WritesIgnoreLocks,
     LocksAwaitedInAnyOrder,
     AllLocksWait,
+    RecentChangesUnnoticed,
     BusyKeyAfterThePasses,
     SeveralBusyKeysGot,
     /// Not in the catalogue: found by a scenario.

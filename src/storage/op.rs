@@ -202,6 +202,8 @@ pub enum CorruptionKind {
 pub struct HashedRecord {
     /// [`RecordHash::ABSENT`] if the key has no record.
     pub hash: RecordHash,
+    /// The key has not changed after this log entry.
+    pub changed_by: Lsn,
     /// The record, if it exists and was requested.
     pub record: Option<Record>,
 }

@@ -3,9 +3,14 @@
 use std::sync::Mutex;
 
 use starling::client::{Get, Reading};
-use starling::protocol::causality::RecordHash;
+use starling::protocol::causality::{RecordHash, Revision};
+use starling::protocol::id::Lsn;
+use starling::protocol::ring::version::RingVersion;
 use starling::protocol::ring::view::SlotDigest;
-use starling::protocol::wire::direct_read::{DirectKey, DirectRead, DirectReply, Held, Shown, Skipped};
+use starling::protocol::wire::boot::LogProgress;
+use starling::protocol::wire::direct_read::{
+    DirectKey, DirectRead, DirectReply, Held, Position, Shown, Skipped,
+};
 
 use super::*;
 
@@ -132,11 +137,14 @@ fn reply(node: usize, hash: u128, read: &DirectRead) -> Answer {
             _ => (hash, "direct".into()),
         };
         let values = vec![Sibling { dot: dot(1), value: Some(value) }];
-        let shown = read.wants_values.then(|| Shown { values, ..Shown::default() });
-        Ok(Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(hash), shown })
+        let revision = read.peeks.then(|| Revision::of_writes(&[(dot(1), true)]));
+        let changed_by = Lsn(if key == "recent" { 6 } else { 5 });
+        let shown = read.wants_values.then(|| Shown { values, revision, ..Shown::default() });
+        Ok(Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(hash), changed_by, shown })
     };
     let keys = read.keys.iter().map(state).collect();
-    Answer::Direct(Some(DirectReply { node: NodeId(node as u64 + 1), time: None, keys }))
+    let position = Position { log: LogProgress { nonce: 1, position: Lsn(5) }, ring: RingVersion(1) };
+    Answer::Direct(Some(DirectReply { node: NodeId(node as u64 + 1), time: None, position, keys }))
 }
 
 fn read(get: Get) -> Reading {
@@ -160,6 +168,16 @@ fn one_replica_sends_the_values_and_another_the_hash() {
     };
     assert_eq!(reading.coordinator(), sender);
     assert_eq!(BTreeSet::from_iter(reading.replies()), [&other, &sender].into());
+}
+
+#[test]
+fn consistent_read_needs_a_second_pass_only_if_a_key_may_have_changed_since_the_last_one() {
+    let setup = Setup::new(NO_HEDGING);
+    let passes = |keys: [&str; 2]| {
+        setup.watch_vectors(|| block_on(setup.client.get_many(keys).consistent()).unwrap()).1.len()
+    };
+    poll("a read with one pass", || (passes(["k", "old"]) == 1).then_some(()));
+    assert_eq!(passes(["k", "recent"]), 2);
 }
 
 #[test]

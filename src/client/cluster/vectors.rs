@@ -18,6 +18,7 @@ use starling_core::wire::direct_read::{KEYS_MAX, Skipped, agreed};
 
 use super::replies::{Replies, Reply, ReplyReceiver};
 use crate::lock::lock;
+use crate::positions::{Positions, Reached, Tick};
 
 /// The size that a vector's keys and values should add up to.
 const VECTOR_BYTES: usize = 32 << 10;
@@ -29,8 +30,8 @@ pub(crate) type ReplicaIds = SmallVec<[NodeId; 3]>;
 #[derive(Clone)]
 #[expect(clippy::large_enum_variant, reason = "the largest variant is the usual one")]
 pub(crate) enum Verdict {
-    /// The replicas have the same record.
-    Agreed(ReadAnswer),
+    /// The replicas have the same record. For a peek, they may also be known to have had it at this tick.
+    Agreed(ReadAnswer, Option<Tick>),
     Skipped(Skipped),
     /// The replicas disagree, or one of them has failed.
     Failed,
@@ -49,36 +50,51 @@ pub(crate) struct Vector {
 }
 
 impl Vector {
-    pub(crate) fn new(replicas: ReplicaIds, atomic: bool, peeks: bool, late_after: Duration) -> Arc<Vector> {
+    /// A vector of peeks needs the client's `positions`.
+    pub(crate) fn new(
+        replicas: ReplicaIds,
+        atomic: bool,
+        positions: Option<&Arc<Positions>>,
+        late_after: Duration,
+    ) -> Arc<Vector> {
+        let (peeks, positions) = (positions.is_some(), positions.cloned());
+        let reached = positions.as_ref().map(|positions| positions.of(&replicas)).unwrap_or_default();
         let (replies, count) = (Arc::new(ReplyReceiver::new()), replicas.len());
         let receiver = Arc::clone(&replies);
         let verdicts: Boxed<_> = Box::pin(async move {
             let replies = receiver.all(count, Box::pin(future::pending())).await;
-            Arc::new(Mutex::new(replies.and_then(compare).unwrap_or_default()))
+            let verdicts = replies.and_then(|replies| compare(replies, &reached, positions.as_deref()));
+            Arc::new(Mutex::new(verdicts.unwrap_or_default()))
         });
         let (verdicts, sent_at) = (verdicts.shared(), OnceLock::new());
         Arc::new(Vector { replicas, atomic, peeks, late_after, sent_at, replies, verdicts })
     }
 }
 
-fn compare(replies: Replies) -> Option<Vec<Verdict>> {
+fn compare(replies: Replies, reached: &Reached, positions: Option<&Positions>) -> Option<Vec<Verdict>> {
     let mut columns = SmallVec::<[_; 3]>::new();
     for reply in replies {
         let Reply::Answer(Answer::Direct(Some(reply))) = reply.reply else { return None };
-        columns.push((reply.node, reply.time, reply.keys.into_iter()));
+        positions.inspect(|positions| positions.record(reply.node, reply.position));
+        let span = reached.position_of(reply.node).map(|earlier| (earlier, reply.position));
+        columns.push((reply.node, reply.time, span, reply.keys.into_iter()));
     }
     let count = columns.iter().map(|(.., keys)| keys.len()).min()?;
     let verdict = |_| {
         let (mut states, mut reasons) = (SmallVec::<[_; 3]>::new(), SmallVec::<[_; 3]>::new());
-        for (node, time, keys) in &mut columns {
+        let mut since = Some(reached.by);
+        for (node, time, span, keys) in &mut columns {
             match keys.next() {
-                Some(Ok(held)) => states.push((*node, *time, held)),
+                Some(Ok(held)) => {
+                    since = since.filter(|_| span.is_some_and(|(earlier, now)| earlier.includes(&held, now)));
+                    states.push((*node, *time, held));
+                }
                 other => reasons.extend(other.and_then(Result::err)),
             }
         }
         match reasons.into_iter().min() {
             Some(why) => Verdict::Skipped(why),
-            None => agreed(states).map_or(Verdict::Failed, Verdict::Agreed),
+            None => agreed(states).map_or(Verdict::Failed, |answer| Verdict::Agreed(answer, since)),
         }
     };
     Some((0..count).map(verdict).collect())

@@ -9,10 +9,12 @@
 //!                   the instant
 //! ```
 //!
+//! The first pass is enough if the replicas [show](crate::positions) that no key has changed since the read began.
+//!
 //! One busy key is read with an ordinary get between two passes over the others. With more of them, the reader places a
 //! [hold](super::hold), and repeats its passes. See `docs/design/transactions.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,8 +53,11 @@ pub(crate) async fn pass(
     keys: Vec<Bytes>,
     options: CommonOptions,
 ) -> Result<Pass, ReadError> {
-    let readings = ManyReads::all(cluster, keys, ReadMode::Peek, options).await?;
-    Ok(readings.into_iter().map(|reading| (reading.key().clone(), reading)).collect())
+    Ok(by_key(ManyReads::all(cluster, keys, ReadMode::Peek, options).await?))
+}
+
+fn by_key(readings: Vec<Reading>) -> Pass {
+    readings.into_iter().map(|reading| (reading.key().clone(), reading)).collect()
 }
 
 /// The keys of the later pass that may have changed since the earlier one.
@@ -79,8 +84,13 @@ impl<'a> ConsistentRead<'a> {
 
     /// Returns one reading for each of `wanted`, in the same order.
     pub(crate) async fn of_keys(mut self, wanted: &[Bytes]) -> Result<Vec<Reading>, ReadError> {
-        let keys = Vec::from_iter(BTreeSet::from_iter(wanted).into_iter().cloned());
-        let mut earlier = self.pass(keys.clone()).await?;
+        let began = self.cluster.positions.now();
+        let first = ManyReads::all(self.cluster, wanted.to_vec(), ReadMode::Peek, self.options()?).await?;
+        if first.iter().all(|reading| reading.unchanged_since.is_some_and(|since| since <= began)) {
+            return Ok(first);
+        }
+        let mut earlier = by_key(first);
+        let keys = Vec::from_iter(earlier.keys().cloned());
         let found = loop {
             let began = self.cluster.now();
             let later = self.pass(keys.clone()).await?;
@@ -168,7 +178,10 @@ impl<'a> ConsistentRead<'a> {
         place: impl FnOnce(&Arc<Cluster>, Duration) -> PlacedHold,
     ) -> Result<(), ReadError> {
         let duration = match &self.hold {
-            None => HOLD_MIN,
+            None => {
+                PlacedHold::await_turn(self.cluster, self.deadline).await;
+                HOLD_MIN
+            }
             Some((hold, _)) if !hold.has_expired() => return Ok(()),
             Some((_, duration)) => {
                 // Unlike a peek, a get outlasts a dead client's lock, and finishes an abandoned ballot.

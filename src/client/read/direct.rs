@@ -58,7 +58,7 @@ impl DirectGet {
         };
         let create = || {
             let (replicas, late_after) = choose_replicas(cluster, key, majority)?;
-            Some(Vector::new(replicas, atomic, peeks, late_after))
+            Some(Vector::new(replicas, atomic, peeks.then_some(&cluster.positions), late_after))
         };
         let Joined { vector, place, is_full } = cluster.vectors.join(key, deadline, reads, suits, create)?;
         let get = DirectGet { vector, place, deadline, is_repeated: false };
@@ -110,10 +110,10 @@ impl DirectGet {
             future::or(arrived, async { cluster.platform.sleep_until(until).await }).await;
         }
         let verdict = match lock(self.vector.verdicts.peek()?).get_mut(self.place) {
-            Some(agreed @ Verdict::Agreed(_)) => std::mem::replace(agreed, Verdict::Failed),
+            Some(agreed @ Verdict::Agreed(..)) => std::mem::replace(agreed, Verdict::Failed),
             other => other.map_or(Verdict::Failed, |verdict| verdict.clone()),
         };
-        let Verdict::Agreed(answer) = &verdict else { return Some(verdict) };
+        let Verdict::Agreed(answer, _) = &verdict else { return Some(verdict) };
         cluster.vectors.record(value_bytes(&answer.values));
         Some(if is_current(answer, cluster) { verdict } else { Verdict::Failed })
     }
@@ -131,7 +131,8 @@ impl DirectGet {
                 return Some(verdict);
             }
             let Vector { replicas, atomic, peeks, late_after, .. } = &*self.vector;
-            let alone = Vector::new(replicas.clone(), *atomic, *peeks, *late_after);
+            let alone =
+                Vector::new(replicas.clone(), *atomic, peeks.then_some(&cluster.positions), *late_after);
             *self = DirectGet::send_apart(cluster, alone, std::slice::from_ref(key), self.deadline);
             self.is_repeated = true;
         }

@@ -15,21 +15,35 @@ use starling_core::wire::transaction::{HeldKeys, Hold};
 use crate::cluster::Cluster;
 use crate::cluster::connection::Attempt;
 use crate::cluster::replies::ReplyReceiver;
+use crate::lock::lock;
 
 /// Keys of the greatest length then still fit in one request.
 const KEYS_PER_REQUEST: usize = 256;
+
+/// After a hold, a client leaves the writers alone for this many times as long, up to a limit.
+const PAUSE_FACTOR: u32 = 3;
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A hold on some nodes. Dropping it ends the hold.
 pub(crate) struct PlacedHold {
     cluster: Arc<Cluster>,
     id: u64,
     nodes: BTreeSet<NodeId>,
+    placed_at: Moment,
     until: Moment,
     /// Keeps the requests from being withdrawn while they wait for a connection.
     replies: ReplyReceiver,
 }
 
 impl PlacedHold {
+    /// Waits for the end of the pause after the client's last hold, but leaves half of the time until `deadline`.
+    pub(crate) async fn await_turn(cluster: &Cluster, deadline: Moment) {
+        let (now, next) = (cluster.now(), *lock(&cluster.next_hold_at));
+        if now < next {
+            cluster.platform.sleep_until(next.min(now + deadline.since(now) / 2)).await;
+        }
+    }
+
     /// Delays all writes to these keys. Each replica learns all of them, to recognise a transaction's primary.
     pub(crate) fn on_keys(cluster: &Arc<Cluster>, keys: &[Bytes], duration: Duration) -> PlacedHold {
         let view = cluster.view();
@@ -58,8 +72,15 @@ impl PlacedHold {
     fn new(cluster: &Arc<Cluster>, nodes: impl Iterator<Item = NodeId>, duration: Duration) -> PlacedHold {
         let mut nodes = BTreeSet::from_iter(nodes);
         nodes.retain(|node| cluster.via().is_none_or(|via| via == *node) && cluster.may_reach(*node));
-        let (id, until) = (cluster.with_rng(Rng::bits), cluster.now() + duration);
-        PlacedHold { cluster: Arc::clone(cluster), id, nodes, until, replies: ReplyReceiver::new() }
+        let (id, placed_at, replies) = (cluster.with_rng(Rng::bits), cluster.now(), ReplyReceiver::new());
+        PlacedHold {
+            cluster: Arc::clone(cluster),
+            id,
+            nodes,
+            placed_at,
+            until: placed_at + duration,
+            replies,
+        }
     }
 
     fn send(&self, hold: &Hold) {
@@ -84,5 +105,7 @@ impl Drop for PlacedHold {
         if !self.has_expired() {
             self.send(&Hold::end(self.id));
         }
+        let now = self.cluster.now();
+        *lock(&self.cluster.next_hold_at) = now + PAUSE_MAX.min(now.since(self.placed_at) * PAUSE_FACTOR);
     }
 }

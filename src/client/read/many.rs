@@ -88,10 +88,13 @@ impl ManyReads {
         let (mut agreed, mut others) = (Vec::with_capacity(reads.len()), Vec::new());
         for (reader, direct) in reads {
             if let Some(direct) = &direct
-                && let Some(Verdict::Agreed(answer)) = direct.verdict(cluster, direct.hedge_at(cluster)).await
+                && let Some(Verdict::Agreed(answer, since)) =
+                    direct.verdict(cluster, direct.hedge_at(cluster)).await
             {
                 cluster.direct_read_credit.record(true);
-                agreed.push(Some(Reading::new(reader.key, answer, direct.first_replica())));
+                let mut reading = Reading::new(reader.key, answer, direct.first_replica());
+                reading.unchanged_since = since;
+                agreed.push(Some(reading));
             } else {
                 agreed.push(None);
                 others.push((reader, direct));

@@ -45,9 +45,9 @@ impl Client {
         }
         let (cluster, deadline) = (&self.cluster, self.cluster.now() + deadline);
         let (vector, keys) =
-            (Vector::new(nodes, atomic, false, Duration::ZERO), [beside, std::slice::from_ref(key)].concat());
+            (Vector::new(nodes, atomic, None, Duration::ZERO), [beside, std::slice::from_ref(key)].concat());
         let mut direct = DirectGet::send_apart(cluster, vector, &keys, deadline);
-        let Verdict::Agreed(answer) = direct.final_verdict(cluster, key, |_| deadline).await? else {
+        let Verdict::Agreed(answer, _) = direct.final_verdict(cluster, key, |_| deadline).await? else {
             return None;
         };
         Some(answer)

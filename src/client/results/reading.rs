@@ -10,6 +10,7 @@ use starling_core::wire::client::ReadAnswer;
 use thiserror::Error;
 
 use super::context::Context;
+use crate::positions::Tick;
 
 /// The result of a read: the key's current values, and the context that a write needs to replace them.
 ///
@@ -33,6 +34,8 @@ pub struct Reading {
     has_skipped: bool,
     /// Set only by a peek that has not found the key busy.
     pub(crate) revision: Option<Revision>,
+    /// Set by a peek if a majority had this state from then on.
+    pub(crate) unchanged_since: Option<Tick>,
 }
 
 /// A key has several concurrent values where one was expected. The field is the number of values.
@@ -57,6 +60,7 @@ impl Reading {
             fields: answer.fields,
             has_skipped: false,
             revision: answer.revision,
+            unchanged_since: None,
         }
     }
 

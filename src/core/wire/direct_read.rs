@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::boot::LogProgress;
 use super::client::ReadAnswer;
 use crate::causality::{ContextToken, RecordHash, Revision, Sibling};
-use crate::id::NodeId;
+use crate::id::{Lsn, NodeId};
+use crate::ring::version::RingVersion;
 use crate::ring::view::SlotDigest;
 use crate::time::WallTime;
 
@@ -61,8 +63,26 @@ pub struct DirectReply {
     pub node: NodeId,
     /// For an atomic read, the replica's node time, if it knows it.
     pub time: Option<WallTime>,
+    pub position: Position,
     /// One result for each key, in request order.
     pub keys: Vec<Result<Held, Skipped>>,
+}
+
+/// How far a replica has got when it replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    pub log: LogProgress,
+    pub ring: RingVersion,
+}
+
+impl Position {
+    /// Whether the replica already had the record `held` when it reported this position. `now` is its position in the reply
+    /// with `held`. Under another ring version, its record may not have counted towards a majority.
+    #[must_use]
+    pub fn includes(self, held: &Held, now: Position) -> bool {
+        planted!(RecentChangesUnnoticed => return true);
+        (self.log.nonce, self.ring) == (now.log.nonce, now.ring) && held.changed_by <= self.log.position
+    }
 }
 
 /// Why a reply has no state for a key.
@@ -83,6 +103,8 @@ pub struct Held {
     pub majority: u8,
     /// The hash of the replica's record; [`RecordHash::ABSENT`] if it has none.
     pub hash: RecordHash,
+    /// The record has not changed after this entry of the replica's log.
+    pub changed_by: Lsn,
     /// The values, if they were requested and the key needs no coordinator.
     pub shown: Option<Shown>,
 }
@@ -112,7 +134,7 @@ pub struct Shown {
 pub fn agreed(states: impl IntoIterator<Item = (NodeId, Option<WallTime>, Held)>) -> Option<ReadAnswer> {
     let (mut first, mut values, mut replies) = (None, None, Vec::new());
     let mut latest = None;
-    for (node, time, Held { digest, majority, hash, shown }) in states {
+    for (node, time, Held { digest, majority, hash, shown, .. }) in states {
         planted!(DirectRepliesNotCompared => let hash = Default::default());
         if *first.get_or_insert((digest, hash, majority)) != (digest, hash, majority)
             || replies.contains(&node)

@@ -14,7 +14,7 @@ use super::changes::{HistoryMessage, KeyChange, WatchCursor};
 use super::client::*;
 use super::decisions::{Coverage, DecidedKeys, DecisionCursor, LogPosition, PollDecisions};
 use super::digest_read::Equal;
-use super::direct_read::{Held, Skipped};
+use super::direct_read::{Held, Position, Skipped};
 use super::gc::GcMessage;
 use super::gossip::{Body, Gossip};
 use super::history::HistoryQuery;
@@ -313,9 +313,11 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
     };
     let settings = NodeSettings { values: [("a".into(), "1".into())].into(), ..NodeSettings::default() };
     let outcomes = vec![Insertion::Committed(DOT), Insertion::Unknown, Insertion::NotApplied];
-    let held = Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(3), shown: None };
+    let held =
+        Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(3), changed_by: Lsn(4), shown: None };
     let keys = vec![Ok(held), Err(Skipped::Declined), Err(Skipped::Later)];
-    let direct = DirectReply { node: NODE, time: None, keys };
+    let position = Position { log: LogProgress { nonce: 5, position: Lsn(6) }, ring: RingVersion(7) };
+    let direct = DirectReply { node: NODE, time: None, position, keys };
     let others = vec![
         ("topology", Answer::Topology(topology)),
         ("status", Answer::Status(status)),

@@ -196,9 +196,15 @@ impl<S: Store> Engine<S> {
         key: &Bytes,
         with_record: bool,
     ) -> Result<(Lsn, Option<HashedRecord>), StoreError> {
+        // A record outside the memtable may come from any entry up to the end of the latest flush.
+        let flushed = self.memtable.flush_end().unwrap_or(self.flushed);
+        let changed_by = |lsn| if lsn == Lsn(0) { flushed } else { lsn };
         if !with_record {
             let (lsn, hash) = self.read_hash(slot, key)?;
-            return Ok((lsn, hash.map(|hash| HashedRecord { hash, record: None })));
+            return Ok((
+                lsn,
+                hash.map(|hash| HashedRecord { hash, changed_by: changed_by(lsn), record: None }),
+            ));
         }
         let Current { lsn, hash, stored } = self.read(slot, key)?;
         let record = match stored {
@@ -206,7 +212,7 @@ impl<S: Store> Engine<S> {
             Stored::Present(record) => Some(record),
             Stored::Lost => return Ok((lsn, None)),
         };
-        Ok((lsn, Some(HashedRecord { hash, record })))
+        Ok((lsn, Some(HashedRecord { hash, changed_by: changed_by(lsn), record })))
     }
 
     fn in_memory(&self, slot: Slot, key: &Bytes) -> Option<Current> {

@@ -129,6 +129,23 @@ fn read_of_a_removed_key_returns_the_removal_lsn() {
 }
 
 #[test]
+fn hashed_record_never_seems_older_than_its_last_change() {
+    let (mut engine, keys) = (fresh(), [b"a", b"b", b"c"]);
+    let written = keys.map(|key| update(&mut engine, key, put(1, Some(b"v"))).0);
+    let changed_by = |engine: &mut Engine<MemoryStore>| {
+        keys.map(|key| engine.read_hashed(slot(1), &key[..].into(), false).unwrap().1.unwrap().changed_by)
+    };
+    assert_eq!(changed_by(&mut engine), written);
+    sync(&mut engine);
+    while let Some(flush_batch) = engine.take_flush_batch(1) {
+        flush_batch.write_to(engine.store_mut()).unwrap();
+        engine.flushed(flush_batch);
+        assert!(changed_by(&mut engine).iter().zip(&written).all(|(found, written)| found >= written));
+    }
+    assert_eq!(changed_by(&mut engine), [written[2]; 3]);
+}
+
+#[test]
 fn listings_stay_complete_while_a_flush_writes_the_key_index() {
     let (mut engine, count) = (fresh(), 2 * super::super::memtable::BATCH_STATES_MIN + 1);
     for number in 0..count {

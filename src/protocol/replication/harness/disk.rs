@@ -71,7 +71,8 @@ impl Harness {
             DiskRequest::ReadHash { key, with_record, .. } => {
                 let record = self.records.get(&key);
                 let hash = record.map_or(RecordHash::ABSENT, |record| record.hash(&key));
-                let found = HashedRecord { hash, record: record.filter(|_| with_record).cloned() };
+                let record = record.filter(|_| with_record).cloned();
+                let found = HashedRecord { hash, changed_by: self.position(&key), record };
                 let found = (!self.corrupt_keys.contains(&key)).then_some(found);
                 DiskReply::ReadHash { ticket, lsn: self.position(&key), found }
             }

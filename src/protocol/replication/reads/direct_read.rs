@@ -25,7 +25,9 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotView;
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Answer, Code, Level, Problem, ReadAnswer};
-use starling_core::wire::direct_read::{DirectKey, DirectRead, DirectReply, Held, KEYS_MAX, Shown, Skipped};
+use starling_core::wire::direct_read::{
+    DirectKey, DirectRead, DirectReply, Held, KEYS_MAX, Position, Shown, Skipped,
+};
 use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::peer::PeerMessage;
 use starling_storage::op::{DiskRequest, HashedRecord};
@@ -126,26 +128,38 @@ pub fn finish_key(
 /// Declines each key whose slot's configuration has changed meanwhile, or whose slot this node can no longer serve.
 fn respond(vector: Vector, env: &mut ReplicationEnv<'_>) {
     let Vector { request: (session, id), wants_values, atomic, peeks, found, .. } = vector;
-    let mut state = |(PendingDirectRead { key, slot, digest, .. }, HashedRecord { hash, record })| {
-        let can_show = record
-            .as_ref()
-            .is_none_or(|record| is_settled(record) && can_judge_alone(record, slot, &env.node));
-        let can_reply = if atomic { report_position(slot, env) } else { can_show };
-        let slot = countable(slot, &env.node).filter(|slot| slot.digest == digest && can_reply)?;
-        let majority = Level::Majority.of(slot.quorum_sets().next().map_or(0, <[_]>::len));
-        let shown = (wants_values && can_show).then(|| {
-            let ReadAnswer { values, deleted, context, expires, others_expire, is_lease, .. } =
-                shown(record.as_ref(), &key, Vec::new(), env);
-            let revision = peeks.then(|| {
-                peeked_revision(record.as_ref(), env.node.slots.gc_epochs.newest(slot.slot).committed, env)
+    let mut state =
+        |(PendingDirectRead { key, slot, digest, .. }, HashedRecord { hash, changed_by, record })| {
+            let can_show = record
+                .as_ref()
+                .is_none_or(|record| is_settled(record) && can_judge_alone(record, slot, &env.node));
+            let can_reply = if atomic { report_position(slot, env) } else { can_show };
+            let slot = countable(slot, &env.node).filter(|slot| slot.digest == digest && can_reply)?;
+            let majority = Level::Majority.of(slot.quorum_sets().next().map_or(0, <[_]>::len));
+            let shown = (wants_values && can_show).then(|| {
+                let ReadAnswer { values, deleted, context, expires, others_expire, is_lease, .. } =
+                    shown(record.as_ref(), &key, Vec::new(), env);
+                let revision = peeks.then(|| {
+                    peeked_revision(
+                        record.as_ref(),
+                        env.node.slots.gc_epochs.newest(slot.slot).committed,
+                        env,
+                    )
+                });
+                Shown { values, deleted, context, expires, others_expire, is_lease, revision }
             });
-            Shown { values, deleted, context, expires, others_expire, is_lease, revision }
-        });
-        Some(Held { digest, majority: u8::try_from(majority).unwrap_or(u8::MAX), hash, shown })
-    };
+            Some(Held {
+                digest,
+                majority: u8::try_from(majority).unwrap_or(u8::MAX),
+                hash,
+                changed_by,
+                shown,
+            })
+        };
     let keys = found.into_iter().map(|found| state(found?).ok_or(Skipped::Declined)).collect();
     let time = atomic.then(|| env.node.time().if_known()).flatten();
-    let answer = Answer::Direct(Some(DirectReply { node: env.node.id, time, keys }));
+    let position = Position { log: env.node.log_progress, ring: env.node.slots.view.version() };
+    let answer = Answer::Direct(Some(DirectReply { node: env.node.id, time, position, keys }));
     env.node.out.push(Output::Respond { session, id, answer });
 }
 

@@ -83,11 +83,30 @@ fn only_a_reason_that_holds_for_other_keys_too_declines_the_whole_request() {
 }
 
 #[test]
+fn position_includes_only_older_records_of_the_same_run_and_ring_version() {
+    let mut harness = Harness::new();
+    let earlier = vector_in(&ask(&mut harness, key(), false)).unwrap().position;
+    let held =
+        Held { changed_by: earlier.log.position, ..reply_in(ask(&mut harness, key(), false)).unwrap() };
+    let (mut restarted, mut moved) = (earlier, earlier);
+    restarted.log.nonce += 1;
+    moved.ring.0 += 1;
+    assert_eq!([earlier, restarted, moved].map(|now| earlier.includes(&held, now)), [true, false, false]);
+    assert!(!earlier.includes(&Held { changed_by: Lsn(held.changed_by.0 + 1), ..held }, earlier));
+}
+
+#[test]
 fn replica_sends_the_hash_and_on_request_the_values() {
     let (mut harness, record) = (Harness::new(), written(5, Some("v1")));
     assert_eq!(reply_in(ask(&mut harness, key(), false)).unwrap().hash, RecordHash::ABSENT);
     harness.records.insert(key(), record.clone());
-    let of_hash = Held { digest: harness.digest(), majority: 2, hash: record.hash(&key()), shown: None };
+    let of_hash = Held {
+        digest: harness.digest(),
+        majority: 2,
+        hash: record.hash(&key()),
+        changed_by: Lsn(0),
+        shown: None,
+    };
     assert_eq!(reply_in(ask(&mut harness, key(), false)), Some(of_hash.clone()));
     let shown = Shown {
         values: record.siblings().to_vec(),
@@ -155,7 +174,8 @@ fn node_declines_if_its_reply_could_not_count_towards_a_quorum() {
 #[test]
 fn client_accepts_a_majority_with_the_same_record_and_digest() {
     let values = written(5, Some("v1")).siblings().to_vec();
-    let of_hash = Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(2), shown: None };
+    let of_hash =
+        Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(2), changed_by: Lsn(0), shown: None };
     let shown = Some(Shown { values: values.clone(), ..Shown::default() });
     let of_values = Held { shown, ..of_hash.clone() };
     let beside = |node, other: Held| agreed([(node, None, other), (C, None, of_values.clone())]);
@@ -192,7 +212,7 @@ fn atomic_read_reports_the_log_position_once_and_shows_no_unsettled_register() {
 #[test]
 fn value_that_has_expired_for_either_replica_needs_a_coordinator() {
     let shown = Some(Shown { expires: Some(WallTime(10)), ..Shown::default() });
-    let behind = Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(2), shown };
+    let behind = Held { digest: SlotDigest(1), majority: 2, hash: RecordHash(2), changed_by: Lsn(0), shown };
     let is_agreed = |time| {
         let other = Held { shown: None, ..behind.clone() };
         agreed([(B, Some(WallTime(1)), behind.clone()), (C, Some(WallTime(time)), other)]).is_some()
