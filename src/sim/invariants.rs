@@ -23,6 +23,7 @@ pub mod one_process;
 pub mod pinned_retries;
 pub(crate) mod preconditions;
 pub mod read_replies;
+pub(crate) mod recurrence;
 pub mod repair_only_adds;
 pub(crate) mod replica_replies;
 pub mod requests_end;

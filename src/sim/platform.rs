@@ -12,6 +12,7 @@
 mod client_platform;
 mod executor;
 mod link;
+mod step_faults;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

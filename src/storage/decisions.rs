@@ -80,6 +80,8 @@ impl DecisionHistory {
             let Ok(keys) = codec::decode::<Vec<Bytes>>(keys) else {
                 return DecisionPage { through: None, ..page };
             };
+            planted!(PollsReportOnlyPrimaries => let keys = keys[keys.len() - 1..].to_vec());
+            planted!(PollsSkipOtherPrefixes if !keys[keys.len() - 1].starts_with(prefix) => continue);
             for key in keys.into_iter().filter(|key| key.starts_with(prefix)) {
                 let length = key.len();
                 bytes += if page.keys.insert(key) { length } else { 0 };

@@ -31,6 +31,8 @@ pub struct Transaction {
     pub ttl: Option<Duration>,
     /// Whether a watch must report its values. False if a later transaction of the same batch may have replaced them.
     pub is_watchable: bool,
+    /// A backup is a read of each of its keys, all with the same number here.
+    pub backup: Option<usize>,
 }
 
 impl Transaction {
@@ -38,7 +40,17 @@ impl Transaction {
     #[must_use]
     pub fn new(client: u32, started: Moment) -> Transaction {
         let (ended, outcome, reads, writes) = (Moment::NEVER, Outcome::Unknown, Values::new(), Values::new());
-        Transaction { client, started, ended, outcome, reads, writes, ttl: None, is_watchable: false }
+        Transaction {
+            client,
+            started,
+            ended,
+            outcome,
+            reads,
+            writes,
+            ttl: None,
+            is_watchable: false,
+            backup: None,
+        }
     }
 
     /// A read that has succeeded.

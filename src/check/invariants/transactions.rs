@@ -1,4 +1,5 @@
 //! Invariant 37: transactions are strictly serializable, together with consistent reads and majority requests on one key.
+//! A backup holds each of them wholly or not at all.
 //!
 //! Most writes append a unique id to a list, so a value names its writer and the value that it has replaced. The checker
 //! has three steps:
@@ -8,7 +9,7 @@
 //! 2. Look for [cycles] among their write, read and real-time edges, as Elle does (Kingsbury and Alvaro, 2020). A
 //!    transaction that shows only in part is on one.
 //! 3. [Search](order) for a serial order. Edges cannot express which delete or expiry an absent key is due to, nor where an
-//!    overwrite belongs.
+//!    overwrite belongs. The order must not have a transaction between a backup's reads of two keys that it writes.
 
 mod cycles;
 mod order;
@@ -103,10 +104,11 @@ fn unwritten_value<'a>(
 }
 
 fn describe(transaction: &Transaction) -> String {
-    let Transaction { client, started, ended, outcome, reads, writes, ttl, .. } = transaction;
+    let Transaction { client, started, ended, outcome, reads, writes, ttl, backup, .. } = transaction;
+    let kind = if backup.is_some() { "a backup by " } else { "" };
     let ttl = ttl.map_or(String::new(), |ttl| format!(" for {ttl:?}"));
     let (from, to, reads, writes) = (seconds(*started), seconds(*ended), show(reads), show(writes));
-    format!("(client {client}, {from} to {to}, {outcome:?}: read {reads}, wrote {writes}{ttl})")
+    format!("({kind}client {client}, {from} to {to}, {outcome:?}: read {reads}, wrote {writes}{ttl})")
 }
 
 fn show(values: &Values) -> String {

@@ -152,6 +152,7 @@ impl<'a> ConsistentRead<'a> {
                 r: Level::Majority,
                 includes_deleted: true,
             };
+            starling_core::planted!(ListingsOmitTombstones => let ask = ListKeys { includes_deleted: false, ..ask });
             let page = list_keys(self.cluster, ask, self.options()?).await?;
             decided += page.keys.len().saturating_sub(page.undecided.len());
             keys.extend(page.keys);

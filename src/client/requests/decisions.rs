@@ -145,7 +145,9 @@ impl DecisionTracker {
     pub async fn next_rereads(&mut self) -> Result<Option<Vec<Bytes>>, TrackerError> {
         let is_late = |(_, since): &(_, Moment)| self.cluster.now().since(*since) > self.patience;
         let is_late = self.hold.as_ref().is_some_and(is_late);
+        starling_core::planted!(NoPollAfterRereads if self.rounds > 0 => return Ok(None));
         self.catch_up(true).await?;
+        starling_core::planted!(CursorAfterTheScan if self.rounds == 0 => self.state.pending.clear());
         if self.state.pending.is_empty() {
             self.hold = None;
             return Ok(None);

@@ -20,7 +20,9 @@ pub(super) use self::outages::*;
 pub(super) use self::ring_changes::{
     DEPARTURES, FIVE_REPLICAS, REPLICA_CHANGES, RING_CHANGES, RING_COPIES, RING_GC, RING_SCHEDULES,
 };
-pub(super) use self::transactions::{LOSSY_TRANSACTIONS, TRANSACTIONS};
+pub(super) use self::transactions::{
+    LOSSY_TRANSACTIONS, PAGED_TRANSACTIONS, SPREAD_TRANSACTIONS, TRANSACTIONS,
+};
 use super::super::faults::{FaultKind, Swarm};
 use super::super::network::NetworkConditions;
 use super::super::workload::Profile as Clients;

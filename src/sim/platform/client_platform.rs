@@ -1,8 +1,8 @@
-//! Wraps a virtual or real platform, to choose a client's coordinators count its requests, and let it die.
+//! Wraps a virtual or real platform, to choose a client's coordinators, count its requests, and disturb its transactions.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_lite::future::Boxed;
@@ -13,9 +13,10 @@ use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{ClientFrame, KeyRequest, NodeRequest, Problem, Request};
+use starling_core::wire::client::{ClientFrame, NodeRequest, Problem, Request};
 
 use super::lock;
+use super::step_faults::StepFaults;
 
 /// Where a client sends its attempts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,19 +38,17 @@ pub(crate) struct ClientPlatform {
     route: Mutex<(Route, Rng)>,
     /// The number of requests sent, except those for the topology.
     requests: Arc<AtomicU32>,
-    /// How many more steps of transactions reach the network.
-    steps_left: Arc<AtomicU32>,
+    step_faults: Arc<Mutex<StepFaults>>,
 }
 
 impl ClientPlatform {
     pub(crate) fn new(inner: Arc<dyn Platform>, route: Route, rng: Rng) -> Arc<ClientPlatform> {
-        let (route, steps_left) = (Mutex::new((route, rng)), Arc::new(AtomicU32::new(u32::MAX)));
-        Arc::new(ClientPlatform { inner, route, requests: Arc::default(), steps_left })
+        let route = Mutex::new((route, rng));
+        Arc::new(ClientPlatform { inner, route, requests: Arc::default(), step_faults: Arc::default() })
     }
 
-    /// Drops the steps of transactions after this many more, as if the client had died.
-    pub(crate) fn limit_steps(&self, steps: u32) {
-        self.steps_left.store(steps, Ordering::Relaxed);
+    pub(crate) fn step_faults(&self) -> MutexGuard<'_, StepFaults> {
+        lock(&self.step_faults)
     }
 
     pub(crate) fn set_route(&self, route: Route) {
@@ -81,10 +80,12 @@ impl Platform for ClientPlatform {
 
     fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
         let (dial, requests) = (self.inner.dial(address), Arc::clone(&self.requests));
-        let steps_left = Arc::clone(&self.steps_left);
+        let (platform, step_faults) = (Arc::clone(&self.inner), Arc::clone(&self.step_faults));
         Box::pin(async move {
             let link = dial.await?;
-            Ok(Link { sender: Box::new(CountingSender { inner: link.sender, requests, steps_left }), ..link })
+            let sender =
+                Box::new(CountingSender { inner: link.sender.into(), platform, requests, step_faults });
+            Ok(Link { sender, ..link })
         })
     }
 
@@ -102,24 +103,16 @@ impl Platform for ClientPlatform {
 }
 
 struct CountingSender {
-    inner: Box<dyn RequestSender>,
+    inner: Arc<dyn RequestSender>,
+    platform: Arc<dyn Platform>,
     requests: Arc<AtomicU32>,
-    steps_left: Arc<AtomicU32>,
+    step_faults: Arc<Mutex<StepFaults>>,
 }
 
 impl RequestSender for CountingSender {
     fn send(&self, frame: ClientFrame) -> Result<(), Problem> {
-        if let Request::Key(KeyRequest::Write(write)) = &frame.request
-            && write.mutation.as_step().is_some()
-            && self
-                .steps_left
-                .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
-                .is_err()
-        {
-            return Ok(());
-        }
         let count = u32::from(!matches!(frame.request, Request::Node(NodeRequest::Topology)));
-        self.inner.send(frame)?;
+        lock(&self.step_faults).send(&*self.platform, &self.inner, frame)?;
         self.requests.fetch_add(count, Ordering::Relaxed);
         Ok(())
     }

@@ -3,7 +3,9 @@
 //!
 //! The clients work on one group of three keys at a time, and often start at the same moment. Some groups begin as plain
 //! values and counters. One client writes those in turn, so that they have no siblings, while the others only read.
+//! In some groups, transactions create and delete keys instead.
 
+mod backup;
 mod requests;
 
 use std::cell::RefCell;
@@ -26,7 +28,7 @@ use super::{Phase, SimClient};
 pub(super) enum Role {
     /// Runs three tasks, so that its queue forms batches.
     Batching,
-    /// Also does the final requests.
+    /// Its direct peeks are slow. Also does the final requests.
     Steady,
     /// Its retries race with attempts that have met no fault.
     Impatient,
@@ -48,6 +50,9 @@ const BEAT: Duration = Duration::from_millis(400);
 /// The clients move on once a group has this many transactions, which bounds the checker's search.
 const GROUP_SIZE: usize = 40;
 
+/// Long enough for a round of tombstone GC to find a lock.
+const LONG_PATIENCE: Duration = Duration::from_secs(8);
+
 /// The clients' knowledge of each other.
 #[derive(Default)]
 pub(super) struct Shared {
@@ -59,6 +64,8 @@ pub(super) struct Shared {
 struct Group {
     /// Whether only plain writes are allowed.
     is_plain: bool,
+    /// Whether each transaction [toggles](Edit::Toggle) two keys.
+    toggles: bool,
     /// The keys are left idle until this time, for tombstone GC or for good.
     rests_until: Moment,
     /// The values that a client has last seen or written.
@@ -90,8 +97,9 @@ fn prefix_of(group: usize) -> String {
     format!("list {group}/")
 }
 
+/// The last two have a longer prefix in common, for a backup that leaves out a primary.
 fn keys_of(group: usize) -> [Bytes; 3] {
-    ["a", "b", "c"].map(|name| Bytes::from(prefix_of(group) + name))
+    ["a", "b1", "b2"].map(|name| Bytes::from(prefix_of(group) + name))
 }
 
 impl Transactor {
@@ -120,10 +128,10 @@ impl Transactor {
         })
     }
 
-    fn push_group(&self, is_plain: bool) -> usize {
+    fn push_group(&mut self, is_plain: bool) -> usize {
         self.sim.history().key_groups.push(KeyGroup::default());
         let groups = &mut self.shared.borrow_mut().groups;
-        groups.push(Group { is_plain, ..Group::default() });
+        groups.push(Group { is_plain, toggles: self.sim.rng.chance(250), ..Group::default() });
         groups.len() - 1
     }
 
@@ -156,8 +164,9 @@ impl Transactor {
     }
 
     async fn step(&mut self, group: usize) {
-        let is_plain = self.shared.borrow().groups[group].is_plain;
-        let (program, choice) = (self.draw_program(group), self.sim.rng.index(if is_plain { 7 } else { 20 }));
+        let Group { is_plain, toggles, .. } = self.shared.borrow().groups[group];
+        let (program, choice) = (self.draw_program(group), self.sim.rng.index(if is_plain { 7 } else { 22 }));
+        self.draw_delays();
         if self.role == Role::Mortal && !is_plain {
             return self.die_during(group, program).await;
         }
@@ -165,6 +174,7 @@ impl Transactor {
         self.sim.rng.shuffle(&mut keys);
         let requests = self.requests(group);
         match choice {
+            0..5 if toggles => requests.list(&prefix_of(group), &keys).await,
             // A get that has seen one write of a transaction obliges the next to see the others.
             0..3 => {
                 for key in &keys {
@@ -176,12 +186,24 @@ impl Transactor {
             6 => requests.list(&prefix_of(group), &keys).await,
             7 => requests.update(&keys[0], &program).await,
             8 => requests.overwrite(&keys[0], &program).await,
+            9 => backup::run(&mut self.sim, group, &prefix_of(group)).await,
+            10 => backup::run(&mut self.sim, group, &(prefix_of(group) + "b")).await,
             _ => self.transact(group, program).await,
         }
     }
 
+    /// Ends the faults of the previous transaction, and may delay some requests of the next.
+    fn draw_delays(&mut self) {
+        let (mut faults, rng) = (self.sim.platform.step_faults(), &mut self.sim.rng);
+        faults.end();
+        if matches!(self.role, Role::Impatient | Role::Mortal) && rng.chance(400) {
+            (faults.delays, faults.commit_ends_delays) = (rng.bits() as u32, rng.chance(700));
+        }
+        faults.peek_delays = (self.role == Role::Steady).then(|| rng.fork());
+    }
+
     async fn transact(&mut self, group: usize, program: Program) {
-        let deletes = program.edits.values().any(|edit| *edit == Edit::Delete);
+        let deletes = program.edits.values().any(|edit| matches!(edit, Edit::Delete | Edit::Toggle));
         match self.sim.rng.index(10) {
             0 | 1 => {
                 let known = self.shared.borrow().groups[group].known.clone();
@@ -218,11 +240,15 @@ impl Transactor {
         let (steps, platform) = (self.sim.rng.between(1, 7) as u32, self.sim.platform.clone());
         let stall = self.sim.rng.chance(400).then(|| Duration::from_millis(self.sim.rng.between(200, 900)));
         let clock = self.sim.fork();
-        platform.limit_steps(steps);
+        platform.step_faults().steps_left = Some(steps);
+        if stall.is_none() && self.sim.rng.chance(200) {
+            platform.step_faults().patience = Some(LONG_PATIENCE);
+            self.shared.borrow_mut().groups[group].rests_until = clock.now() + LONG_PATIENCE;
+        }
         let resume = async {
             if let Some(stall) = stall {
                 clock.sleep_until(clock.now() + stall).await;
-                platform.limit_steps(u32::MAX);
+                platform.step_faults().steps_left = None;
             }
         };
         future::zip(self.transact(group, program), resume).await;
@@ -234,15 +260,16 @@ impl Transactor {
 
     fn draw_program(&mut self, group: usize) -> Program {
         let (id, rng) = (self.next_id(), &mut self.sim.rng);
-        let only_reads = rng.chance(100);
+        let (only_reads, toggles) = (rng.chance(100), self.shared.borrow().groups[group].toggles);
         let edit = |rng: &mut Rng| match rng.index(20) {
             _ if only_reads => Edit::Read,
+            _ if toggles => Edit::Toggle,
             0..5 => Edit::Read,
             5..7 => Edit::Delete,
             7 => Edit::Overwrite,
             _ => Edit::Append,
         };
-        let left_out = rng.index(6);
+        let left_out = rng.index(if toggles { 3 } else { 6 });
         let keys = keys_of(group).into_iter().enumerate().filter(|(place, _)| *place != left_out);
         let edits = keys.map(|(_, key)| (key, edit(rng))).collect();
         let ttl = (self.uses_expiry && rng.chance(100)).then(|| Duration::from_millis(rng.between(1, 4_000)));

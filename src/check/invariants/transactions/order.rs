@@ -46,9 +46,11 @@ pub(super) fn search<'a>(
             let transaction = &transactions[*index];
             (!is_committed(&most_urgent) || transaction.started <= transactions[most_urgent].ended)
                 && prefix.fits(history, transactions, transaction)
+                && !prefix.splits_backup(transactions, transaction)
         }));
-        // Delaying a read that fits cannot help.
-        if let Some(read) = next.iter().copied().find(|index| transactions[*index].writes.is_empty()) {
+        // Delaying a read that fits cannot help, unless it is part of a backup.
+        let is_whole_read = |one: &Transaction| one.writes.is_empty() && one.backup.is_none();
+        if let Some(read) = next.iter().copied().find(|index| is_whole_read(&transactions[*index])) {
             next = vec![read];
         }
         next.sort_by_key(|index| in_effect[*index]);
@@ -99,6 +101,17 @@ impl<'a> Prefix<'a> {
                 _ => *read == writer.writes[key],
             }
         })
+    }
+
+    /// Whether a backup would have only some of the writes of `next`.
+    fn splits_backup(&self, transactions: &[Transaction], next: &Transaction) -> bool {
+        let backups = |is_placed: bool| {
+            let reads = transactions.iter().zip(&self.is_placed).filter(move |(_, is)| **is == is_placed);
+            let is_written = |key| next.writes.contains_key(key);
+            reads.filter_map(move |(read, _)| read.backup.filter(|_| read.reads.keys().any(is_written)))
+        };
+        next.writes.len() > 1
+            && backups(true).any(|begun| backups(false).any(|unfinished| begun == unfinished))
     }
 
     fn then(&self, index: usize, transaction: &'a Transaction) -> Prefix<'a> {

@@ -78,6 +78,17 @@ fn reports_half_of_a_delete_or_overwrite() {
 }
 
 #[test]
+fn reports_a_backup_with_half_of_a_transaction() {
+    let saved = |reads| Transaction { backup: Some(0), ..transaction([1, 6], Committed, reads, "") };
+    let is_legal = |a, b| evidence([both(Committed), saved(a), saved(b)]).is_empty();
+    assert!(is_legal("a=0", "b=0") && is_legal("a=0 1", "b=0 1"));
+    assert!(!is_legal("a=0", "b=0 1") && !is_legal("a=0 1", "b=0"));
+    // Writes to single keys are not captured at one instant.
+    let write = |at, writes| transaction([at, at], Committed, "", writes);
+    assert_eq!(evidence([write(2, "a=1"), write(3, "b=1"), saved("a=0"), saved("b=1")]), "");
+}
+
+#[test]
 fn reports_values_that_expire_too_early_or_too_late() {
     let write =
         || Transaction { ttl: Some(Duration::from_secs(9)), ..transaction([1, 1], Committed, "", "a=1") };

@@ -53,6 +53,7 @@ impl Record {
         planted!(CollectedWithExpiredSibling if self.has_expiry() => let values = expiries.len());
         let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
         let is_final = !self.has_late_increments() && self.lock().is_none();
+        planted!(GcIgnoresLocks => let is_final = !self.has_late_increments());
         (!self.is_empty() && is_final && values == expiries.len()).then_some(last)
     }
 

@@ -226,12 +226,14 @@ impl Parts {
         let own = self.lock.as_deref_mut().filter(|lock| proposed.step.concerns(lock));
         match (&proposed.step, own) {
             (Step::Lock { staged, .. }, Some(lock)) => {
+                planted!(LocksClearStagedWrites => if let LockRole::Secondary { staged, .. } = &mut lock.role { *staged = None });
                 if let LockRole::Secondary { staged: place @ None, .. } = &mut lock.role {
                     place.clone_from(staged);
                 }
                 Decision::Done(lock.dot)
             }
             (Step::Lock { owner, patience, primary, staged, basis, .. }, None) => {
+                planted!(LocksReplaceDecisions => self.lock.take_if(|lock| lock.decision().is_some()));
                 if self.lock.is_some() {
                     return Decision::Locked;
                 }
@@ -241,8 +243,10 @@ impl Parts {
                 let secondary = |primary| LockRole::Secondary { primary, staged: staged.clone() };
                 let role = primary.clone().map_or(LockRole::Primary, secondary);
                 let patience = patience_max(TRANSACTION_KEYS_MAX).min(*patience);
-                self.lock = Some(Box::new(Lock { dot: dot_of(ballot), owner: *owner, patience, role }));
-                Decision::Done(dot_of(ballot))
+                let dot = dot_of(ballot);
+                planted!(LockDotsRecur => let dot = Dot { actor: crate::id::Actor(owner.nonce), at: Timestamp::at(owner.started) });
+                self.lock = Some(Box::new(Lock { dot, owner: *owner, patience, role }));
+                Decision::Done(dot)
             }
             (Step::Commit { .. }, Some(lock)) if lock.decision().is_some() => Decision::Done(lock.dot),
             (Step::Commit { write, secondaries, .. }, own) => {
@@ -292,6 +296,7 @@ impl Parts {
     /// Whether this owner has had the lock before. Another copy of its request may have waited on another replica. If that
     /// took the lock again, it would block the key until the patience ends, and so cause more such copies.
     fn has_ended(&self, owner: OperationId) -> bool {
+        planted!(LockDotsRecur => return false);
         self.operations.of_session(owner) >= Some(owner)
     }
 

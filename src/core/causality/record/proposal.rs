@@ -82,6 +82,7 @@ impl Proposal {
     /// Whether the proposal's precondition holds for this record, at node time `now`.
     #[must_use]
     pub fn applies_to(&self, record: &Record, now: WallTime) -> bool {
+        planted!(LocksReplaceDecisions if matches!(self.step(), Some(Step::Lock { .. })) && !record.is_locked() && record.lock().is_some() => return true);
         match self {
             Proposal::Write(write) => !record.is_locked() && write.guard.holds(&record.shown_at(now)),
             Proposal::Step(proposed) => match (&proposed.step, record.lock()) {
@@ -96,6 +97,7 @@ impl Proposal {
     /// Whether another transaction has to end first.
     #[must_use]
     pub fn is_blocked_by(&self, record: &Record) -> bool {
+        planted!(LocksReplaceDecisions if !record.is_locked() => return false);
         match self.step() {
             None => record.is_locked(),
             Some(step @ Step::Lock { .. }) => record.lock().is_some_and(|lock| !step.concerns(lock)),

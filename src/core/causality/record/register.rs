@@ -407,6 +407,7 @@ impl Parts {
         let flattens_map = shown.is_map() && write.value.is_some() && write.guard.depends_on_values();
         if write.guard.holds(shown) && !flattens_map {
             self.store(ballot, write, shown);
+            planted!(WritesRemoveDecisions => self.lock = None);
             self.leave_mark(write.operation, dot, has_session);
             return Decision::Done(dot);
         }

@@ -29,6 +29,7 @@ impl Revision {
     #[doc(hidden)]
     #[must_use]
     pub fn in_epoch(self, committed: GcEpoch) -> Revision {
+        planted!(RevisionsIgnoreGc => return self);
         if self == Revision::UNWRITTEN { Revision(committed.0.into()) } else { self }
     }
 

@@ -221,11 +221,13 @@ impl Round {
             planted!(CollectedBeforeExpiry => return wait);
             if wait.is_zero() && gone_from > self.expired_by { UNCONFIRMED_EXPIRY_WAIT } else { wait }
         });
+        let needs_ballot = record.has_late_increments() || record.lock().is_some();
+        planted!(GcIgnoresLocks if wait.is_some() => let needs_ballot = record.has_late_increments());
         let kind = if has_marks_ahead(record, node_time) {
             let newest = record.operations().newest().unwrap_or_default();
             self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));
             Kind::MarksAhead
-        } else if record.has_late_increments() || record.lock().is_some() {
+        } else if needs_ballot {
             self.repeat_within(self.min_age);
             return self.unsettled.push(key);
         } else if wait == Some(Duration::ZERO) && record.is_register() && !record.is_settled() {

@@ -1,4 +1,4 @@
-//! Planted bugs in transactions and consistent reads. Each removes one rule of the protocol.
+//! Planted bugs in transactions, consistent reads and backups. Each removes one rule of the protocol.
 
 use starling_check::invariants::Invariant::Transactions;
 
@@ -148,6 +148,90 @@ entries! {
     }
     SeveralBusyKeysGot {
         name: "a consistent read gets several busy keys one by one",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    WritesRemoveDecisions {
+        name: "a write to one key removes a decision",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    LocksReplaceDecisions {
+        name: "a lock replaces the decision of another transaction",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    LocksClearStagedWrites {
+        name: "a late attempt of a lock drops the write that was staged since",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    LockDotsRecur {
+        name: "a late attempt of a lock takes it again, with the same dot",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    GcIgnoresLocks {
+        name: "tombstone GC removes a key that has a lock or a decision",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    RevisionsIgnoreGc {
+        name: "a key has the same revision before its first write and after tombstone GC",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    RecentChangesUnnoticed {
+        name: "a consistent read makes only one pass, although a key has changed since it began",
+        seen_in: OWN,
+        profile: profiles::SPREAD_TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    ListingsOmitTombstones {
+        name: "a consistent listing omits a key that is deleted during it",
+        seen_in: OWN,
+        profile: profiles::PAGED_TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    CursorAfterTheScan {
+        name: "a backup ignores the transactions that commit during its scan",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    NoPollAfterRereads {
+        name: "a backup ignores the transactions that commit during its rereads",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    PollsReportOnlyPrimaries {
+        name: "a backup reads only the primary of a transaction again",
+        seen_in: OWN,
+        profile: profiles::TRANSACTIONS,
+        checkers: &[Transactions],
+        budget: 200,
+    }
+    PollsSkipOtherPrefixes {
+        name: "a backup ignores a transaction whose primary is outside its prefix",
         seen_in: OWN,
         profile: profiles::TRANSACTIONS,
         checkers: &[Transactions],

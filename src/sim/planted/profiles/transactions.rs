@@ -32,3 +32,25 @@ pub(in super::super) const LOSSY_TRANSACTIONS: Profile = Profile {
     },
     ..TRANSACTIONS
 };
+
+/// A transaction can run between two pages of a listing.
+pub(in super::super) const PAGED_TRANSACTIONS: Profile = Profile {
+    description: "3 nodes; transactions; 10% of client requests and responses lost; one key in a page",
+    faults: |swarm| {
+        (TRANSACTIONS.faults)(swarm);
+        swarm.client_loss_per_mille = 100;
+    },
+    clients: |clients| {
+        (TRANSACTIONS.clients)(clients);
+        clients.page_keys = Some(1);
+    },
+    ..TRANSACTIONS
+};
+
+/// The keys of a pass have different replicas, so they are read at different times.
+pub(in super::super) const SPREAD_TRANSACTIONS: Profile = Profile {
+    description: "6 nodes; transactions",
+    nodes: Some(6),
+    faults: |swarm| *swarm = Swarm::calm(),
+    ..TRANSACTIONS
+};

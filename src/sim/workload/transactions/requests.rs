@@ -31,6 +31,8 @@ pub(super) enum Edit {
     Append,
     Overwrite,
     Delete,
+    /// Deletes a value, or creates one.
+    Toggle,
 }
 
 /// The reads and writes of a function's last run.
@@ -44,6 +46,7 @@ impl Program {
             Edit::Append => Some(Some(appended(old, &self.id))),
             Edit::Overwrite => Some(Some(self.id.clone())),
             Edit::Delete => Some(None),
+            Edit::Toggle => Some(old.is_none().then(|| self.id.clone())),
         }
     }
 
@@ -139,7 +142,7 @@ impl Requests<'_> {
             let old = known.get(key).cloned().flatten();
             writes.extend(program.write(*edit, old.as_ref()).map(|new| (key.clone(), new)));
             // Only the first key always has a condition, so that many of these transactions succeed.
-            if reads.is_empty() || matches!(edit, Edit::Read | Edit::Append) {
+            if reads.is_empty() || matches!(edit, Edit::Read | Edit::Append | Edit::Toggle) {
                 reads.insert(key.clone(), old);
             }
         }
@@ -236,7 +239,7 @@ impl Requests<'_> {
     }
 }
 
-fn values_of(readings: &[Reading]) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+pub(super) fn values_of(readings: &[Reading]) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
     readings.iter().map(|reading| (reading.key().clone(), one_value(reading.values())))
 }
 

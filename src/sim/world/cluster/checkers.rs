@@ -27,6 +27,7 @@ use crate::invariants::incarnations::Starts;
 use crate::invariants::issued_dots::Dots;
 use crate::invariants::lock_order;
 use crate::invariants::pinned_retries::PinnedRetries;
+use crate::invariants::recurrence::Recurrence;
 use crate::invariants::ring_history::RingHistory;
 use crate::invariants::views_agree::{self, View};
 use crate::observer::{Observer, Origin};
@@ -39,6 +40,7 @@ pub(crate) struct Checkers {
     pub(crate) starts: Starts,
     pub(crate) rings: RingHistory,
     pub(crate) pins: PinnedRetries,
+    recurrence: Recurrence,
     /// When a disk first stored a ballot for each key.
     pub(crate) first_ballots: BTreeMap<Bytes, Moment>,
     /// By host, for its latest process.
@@ -85,6 +87,7 @@ impl Checkers {
         self.observer.input(index, now, input, &mut self.dots);
         let Input::Client { session, id, request, .. } = input else { return None };
         self.violations.extend(lock_order::check(request, now));
+        self.recurrence.asked((index, *session, *id), request, now);
         matches!(request, Request::Key(_))
             .then(|| Admission { request: (*session, *id), in_flight: node.resource_usage().requests })
     }
@@ -118,6 +121,11 @@ impl Checkers {
 
     /// Checks the outputs of an input, before any of them is executed.
     pub(crate) fn check_outputs(&mut self, hosts: &Hosts, index: usize, now: Moment, outputs: &[Output]) {
+        for output in outputs {
+            if let Output::Respond { session, id, answer } = output {
+                self.violations.extend(self.recurrence.answered((index, *session, *id), answer, now));
+            }
+        }
         let checks = self.outputs.entry(index).or_default();
         self.violations.extend(
             outputs
