@@ -207,7 +207,7 @@ entries! {
         seen_in: OWN,
         profile: profiles::PAGED_TRANSACTIONS,
         checkers: &[Transactions],
-        budget: 200,
+        budget: 1_000,
     }
     CursorAfterTheScan {
         name: "a backup ignores the transactions that commit during its scan",
