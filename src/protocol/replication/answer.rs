@@ -58,13 +58,15 @@ pub(super) fn shown_at(
     }
 }
 
-/// The revision for a peek, whose replicas have completed GC rounds up to `committed`.
+/// The revision for a peek, whose replicas have completed GC rounds up to `committed`. A closed register may be from a
+/// later round, because it also spreads by repair.
 pub(super) fn peeked_revision(
     record: Option<&Record>,
     committed: GcEpoch,
     env: &ReplicationEnv<'_>,
 ) -> Revision {
-    record.map_or(Revision::UNWRITTEN, |record| record.revision_at(env.node.node_time())).in_epoch(committed)
+    let revision = record.map_or(Revision::UNWRITTEN, |record| record.revision_at(env.node.node_time()));
+    revision.in_epoch(record.map_or(committed, |record| record.epoch().max(committed)))
 }
 
 /// The context that goes with a record's values.

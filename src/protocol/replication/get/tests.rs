@@ -1,14 +1,16 @@
 use std::time::Duration;
 
-use starling_core::causality::{Record, Refusal};
-use starling_core::id::{GcEpoch, NodeId};
+use starling_core::causality::{Change, Compact, Record, Refusal, Revision};
+use starling_core::consensus::Ballot;
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
-use starling_core::time::Timestamp;
+use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Code, KeyRequest, Level, Read, ReadAnswer};
 use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::PeerRefusal;
 
 use crate::output::Output;
+use crate::replication::answer::peeked_revision;
 use crate::replication::harness::*;
 
 fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
@@ -58,6 +60,21 @@ fn same_hash_reply_counts_towards_the_quorum_only_for_the_requested_hash() {
     assert_eq!(harness.receive(B, equal(harness.request(), &other)), []);
     let out = harness.receive(B, equal(harness.request(), &mine));
     assert_eq!(out, [harness.respond(shown(&harness, &mine, &[OWN, B]))]);
+}
+
+#[test]
+fn closed_register_has_a_new_revision_on_replicas_that_have_missed_the_gc_round() {
+    let ballot = Ballot { round: 9, actor: Actor(1) };
+    let unwritten = Record::promise(ballot, GcEpoch(0)).next_state(ballot, None, WallTime(0)).0;
+    let (epoch, certified) = (GcEpoch(1), unwritten.hash(&key()));
+    let round = Compact { certified, epoch, writing: Vec::new(), marks_before: WallTime(0) };
+    let closed = Record::apply(&Change::Compact(round), Some(&unwritten)).into_record().unwrap();
+    assert!(closed.closed().is_some());
+    let mut revisions = Vec::new();
+    Harness::new().with_env(|_, env| {
+        revisions.extend([None, Some(&closed)].map(|record| peeked_revision(record, GcEpoch(0), env)));
+    });
+    assert_eq!(revisions, [GcEpoch(0), epoch].map(|epoch| Revision::UNWRITTEN.in_epoch(epoch)));
 }
 
 #[test]
