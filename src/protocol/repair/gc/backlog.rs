@@ -2,7 +2,8 @@
 //!
 //! A GC round removes expired values along with tombstones. While there are no rounds, the values would fill the
 //! disks, so the slot's first reachable replica scans it and deletes them as a client would. Removing only the
-//! value from the record would not work, because the next merge would bring it back.
+//! value from the record would not work, because the next merge would bring it back. The scan also finds the
+//! locks that no request touches.
 //!
 //! Tombstones pile up meanwhile. A scan reads them only to correct their count, each time that has doubled, so its cost
 //! does not grow with the length of the outage.
@@ -45,7 +46,7 @@ struct Contents {
     tombstones: u64,
     /// The number of tombstones at the last scan that counted them.
     counted: u64,
-    /// When the slot may next hold a value to delete.
+    /// When the slot may next hold a value to delete, or a lock to settle.
     due: Moment,
 }
 
@@ -61,10 +62,10 @@ struct Scan {
     resume_at: Moment,
 }
 
-/// How long until the record's values may be deleted: when GC could remove them. `None` unless they all expire.
-fn time_until_deletable(record: &Record, grace: Duration, env: &GcEnv<'_>) -> Option<Duration> {
+/// How long until the record is old enough for GC. `None` unless all its values expire, or it has a lock.
+fn time_until_due(record: &Record, grace: Duration, env: &GcEnv<'_>) -> Option<Duration> {
     let expires = record.has_expiry() && record.gone_from().is_some();
-    expires.then(|| time_until_old_enough(record, grace, env.node_time))
+    (expires || record.lock().is_some()).then(|| time_until_old_enough(record, grace, env.node_time))
 }
 
 impl Backlog {
@@ -104,7 +105,7 @@ impl Backlog {
         if let Some(scan) = self.scan.as_mut().filter(|scan| scan.slot == slot) {
             scan.tombstones = scan.tombstones.map(|count| count + u64::from(is_deleted));
         }
-        if let Some(wait) = time_until_deletable(record, grace, env) {
+        if let Some(wait) = time_until_due(record, grace, env) {
             contents.due = contents.due.min(env.now + wait);
         }
     }
@@ -200,11 +201,14 @@ impl Backlog {
 impl Scan {
     fn inspect(&mut self, key: Bytes, record: &Record, grace: Duration, env: &mut GcEnv<'_>) {
         self.tombstones = self.tombstones.map(|count| count + u64::from(record.is_tombstone()));
-        let Some(wait) = time_until_deletable(record, grace, env) else { return };
+        let Some(wait) = time_until_due(record, grace, env) else { return };
         // The delete may fail, so the next scan checks for it.
         let next_scan_in = if wait.is_zero() { grace } else { wait.max(scan_interval(grace)) };
         self.due = self.due.min(env.now + next_scan_in);
-        if wait.is_zero() && record.gone_from() <= Some(env.expired_by(self.slot)) {
+        if wait.is_zero() && record.lock().is_some() {
+            env.out.push(Effect::Settle { key });
+            self.resume_at = self.resume_at + PAUSE_PER_DELETE;
+        } else if wait.is_zero() && record.gone_from() <= Some(env.expired_by(self.slot)) {
             // All of the record's values have expired, so its context covers no other value.
             env.out.push(Effect::Delete { key, context: record.context().clone() });
             self.resume_at = self.resume_at + PAUSE_PER_DELETE;
