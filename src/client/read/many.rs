@@ -41,7 +41,12 @@ impl ManyReads {
         common: CommonOptions,
     ) -> Result<Vec<Reading>, ReadError> {
         let options = ReadOptions { mode, common, ..ReadOptions::new(&cluster.options.deadlines) };
-        ManyReads { cluster: Arc::clone(cluster), keys, options }.results(true).try_collect().await
+        let mut readings = Vec::with_capacity(keys.len());
+        let mut results = ManyReads { cluster: Arc::clone(cluster), keys, options }.results(true);
+        while let Some(reading) = results.try_next().await? {
+            readings.push(reading);
+        }
+        Ok(readings)
     }
 
     /// With `reports_early`, a window ends at a failure, since each further get could wait out its whole deadline.

@@ -21,6 +21,9 @@ const UNSENT_BYTES_MAX: usize = 32 << 20;
 pub(super) const OVER_BUDGET: &str =
     "too many large values are being read from this node at once; send fewer reads";
 
+/// The typical size of a key's result in a direct read, without its value.
+const BYTES_BESIDE_A_VALUE: usize = 192;
+
 /// A reply's part of the budget. It is dropped inside QUIC, so it must not take the driver's lock.
 struct Charge {
     session: SessionId,
@@ -71,6 +74,10 @@ impl Driver {
         }
         let encode = |out: &mut Vec<u8>| {
             let before = out.len();
+            // A buffer that grows with each value of a vector would be copied several times.
+            if let Answer::Direct(Some(reply)) = &frame.answer {
+                out.reserve(bytes + reply.keys.len() * BYTES_BESIDE_A_VALUE);
+            }
             codec::encode_into(&frame, out);
             meter.count_sent(out.len() - before);
         };

@@ -1,6 +1,7 @@
 //! Revisions: fingerprints of a key's state, on which atomic updates are conditional.
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Record;
@@ -44,7 +45,9 @@ impl Revision {
     #[doc(hidden)]
     #[must_use]
     pub fn of_writes(writes: &[(Dot, bool)]) -> Revision {
-        if writes.is_empty() { Revision::UNWRITTEN } else { Revision(xxh3_128(&codec::encode(&writes))) }
+        let mut encoded = Vec::with_capacity(size_of::<u64>() + size_of_val(writes));
+        codec::encode_into(writes, &mut encoded);
+        if writes.is_empty() { Revision::UNWRITTEN } else { Revision(xxh3_128(&encoded)) }
     }
 }
 
@@ -75,7 +78,7 @@ impl Record {
         Revision::of_writes(&writes)
     }
 
-    fn shown_writes(&self) -> Vec<(Dot, bool)> {
+    fn shown_writes(&self) -> SmallVec<[(Dot, bool); 1]> {
         self.siblings().iter().map(|sibling| (sibling.dot, sibling.value.is_some())).collect()
     }
 }
