@@ -195,8 +195,11 @@ impl Sample {
         let replies = Place::run_command(cli, &commands).ok().out;
         // After a slow command, redis-cli adds a line such as `(0.74s)`.
         let is_timing = |line: &str| line.starts_with('(') && line.ends_with("s)\n");
-        let replies = String::from_iter(replies.split_inclusive('\n').filter(|line| !is_timing(line)));
-        assert_eq!(replies, fs::read_to_string(self.path("expected-redis.txt")).unwrap());
+        // The samples differ in how often they have used `select`.
+        let data = |text: &str| {
+            String::from_iter(text.split_inclusive('\n').filter(|line| !is_timing(line) && *line != "OK\n"))
+        };
+        assert_eq!(data(&replies), data(&fs::read_to_string(self.path("expected-redis.txt")).unwrap()));
     }
 
     fn edit_a_new_map(&mut self) {
