@@ -18,9 +18,7 @@ use crate::membership::{ReportedTime, TimeSource};
 /// node. If a replica repeated all of it for a forwarded write, it might refuse every attempt.
 pub(super) fn check_write(write: &Write, node: &mut LocalNode<'_>) -> Result<(), Problem> {
     let time = node.time();
-    if !time.is_known() && write.expires().is_some() {
-        return Err(unknown_time("write a TTL", node));
-    }
+    check_knows_time(write, node)?;
     // Before the client's estimate is judged, because the client would adopt this node's time.
     check_replicas_agree(write, node)?;
     let error_ms = write.sent.filter(|_| time.is_known()).map_or(0, |sent| sent.offset_from(time.now));
@@ -28,6 +26,16 @@ pub(super) fn check_write(write: &Write, node: &mut LocalNode<'_>) -> Result<(),
         return Err(wrong_estimate(error_ms));
     }
     check_start(write.operation, write.attempt, node)
+}
+
+/// Refuses a TTL if node time is unknown. A coordinator could neither [check the estimate](check_estimate) of a forwarded
+/// write, nor notice a replica that disputes it.
+pub(super) fn check_knows_time(write: &Write, node: &LocalNode<'_>) -> Result<(), Problem> {
+    if write.expires().is_some() && !node.time().is_known() {
+        Err(unknown_time("write a TTL", node))
+    } else {
+        Ok(())
+    }
 }
 
 /// Supplies the estimate of a client that has sent none, usually because it has just adopted this node's time. If that
@@ -51,7 +59,7 @@ pub(super) fn check_estimate(write: &Write, arrived: Moment, node: &LocalNode<'_
     planted!(ReplicaTimesIgnored => return Ok(()));
     let Some(estimate) = write.expires().and_then(|_| estimate(write, arrived, node)) else { return Ok(()) };
     let time = node.time();
-    if !time.is_known() || time.now <= estimate.plus(2 * CLOCK_SKEW_MAX) {
+    if time.now <= estimate.plus(2 * CLOCK_SKEW_MAX) {
         return Ok(());
     }
     let message = format!(

@@ -9,13 +9,14 @@ use crate::replication::env::ReplicationEnv;
 use crate::replication::quorum::Quorum;
 use crate::replication::request::{Attempt, Failure, check_key, not_applied};
 use crate::replication::retries::check_operation_is_remembered;
-use crate::replication::round;
+use crate::replication::{round, time};
 
 /// Refuses a write that is invalid or cannot reach its quorum. Returns the verified context.
 pub(crate) fn check(attempt: &Attempt, env: &ReplicationEnv<'_>) -> Result<VersionVector, Failure> {
     let write = &attempt.write;
     let context = check_content(write, env)?;
     check_operation_is_remembered(write, env)?;
+    time::check_knows_time(write, &env.node).map_err(not_applied)?;
     let slot = env.node.slots.of_key(&write.key);
     let mut quorum = Quorum::of_writes(&slot, write.w);
     if !round::is_possible(&quorum, attempt.sloppy_slot(), &env.node) {
