@@ -504,7 +504,12 @@ impl Collector {
                     return;
                 }
                 // A round that only drops marks from the future forgets none of the current operations.
-                let is_ahead = removed.is_empty() && marks_before > env.node_time.plus(START_ERROR_MAX);
+                // The driver's time counts too, because this node may have lost time.
+                let time = env
+                    .peers
+                    .reported_time(from)
+                    .map_or(env.node_time, |report| report.time.max(env.node_time));
+                let is_ahead = removed.is_empty() && marks_before > time.plus(START_ERROR_MAX);
                 let forgotten = if is_ahead { state.forgotten } else { state.forgotten.max(marks_before) };
                 // Write the epoch before removing any key. In the opposite order, a stale message could
                 // recreate a removed key.

@@ -23,9 +23,16 @@ pub(super) fn check_operation_is_remembered(write: &Write, env: &ReplicationEnv<
     }
     let (started, time) = (write.operation.started, env.node.time());
     let is_expired = time.is_known() && time.now > started.plus(OPERATION_LIFETIME);
-    let epochs = env.node.slots.gc_epochs;
-    let is_collected =
-        started < epochs.forgotten_before(Slot::of_key(&write.key), env.node.now.monotonic, time.now);
+    let (epochs, slot) = (env.node.slots.gc_epochs, Slot::of_key(&write.key));
+    // If this node has lost time, the operation would seem to have started after the round.
+    let latest_time = || {
+        let reports = env.node.slots.view.slot(slot).read_set().iter().filter_map(|replica| {
+            env.node.peers.reported_time(*replica).filter(|_| env.node.can_reach(*replica))
+        });
+        reports.map(|report| report.time).fold(time.now, Ord::max)
+    };
+    let is_collected = started < epochs.newest(slot).forgotten
+        && started < epochs.forgotten_before(slot, env.node.now.monotonic, latest_time());
     if write.attempt > 1 && (is_expired || is_collected) {
         let message = "the operation started more than 60 s ago, so its retries can no longer be \
                        deduplicated; read the key to find out whether it was applied";
