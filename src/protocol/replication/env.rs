@@ -9,7 +9,7 @@ use starling_core::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
 use starling_core::id::{Actor, GcEpoch, Incarnation, NodeId, RequestId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
-use starling_core::time::Moment;
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::gc::GcWait;
 use starling_core::wire::peer::{PeerMessage, Purpose};
@@ -89,8 +89,13 @@ impl ReplicationEnv<'_> {
     /// Advances the hybrid clock towards the timestamps of another node's record.
     pub fn observe(&mut self, record: &Record) {
         if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-            self.writes.dots.observe(newest, self.node.time().for_dots(self.node.now.wall));
+            self.writes.dots.observe(newest, self.time_for_dots());
         }
+    }
+
+    /// The time that the hybrid clock follows.
+    pub(super) fn time_for_dots(&self) -> WallTime {
+        self.node.time().for_dots(self.node.now.wall, self.writes.latest_start)
     }
 
     /// Reports a register's state that a request has found, so that this node ends its transaction if the client does not.

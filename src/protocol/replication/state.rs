@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, Lsn, NodeId, SessionId};
-use starling_core::time::Now;
+use starling_core::time::{Now, WallTime};
 use starling_core::wire::direct_read::Skipped;
 use starling_storage::op::HashedRecord;
 
@@ -28,6 +28,8 @@ use crate::disk_tracker::PendingDirectRead;
 pub struct WriteState {
     /// Issues the dots (actor and timestamp) that identify this node's writes.
     pub dots: DotIssuer,
+    /// The latest start of a write that was given a dot, by its client's estimate of node time.
+    pub latest_start: WallTime,
     /// Issues the ballots for registers.
     pub ballots: BallotIssuer,
     /// Whether this node's latest promise took too long to sync for a fast ballot.
@@ -60,6 +62,7 @@ impl WriteState {
     pub fn new(actor: Actor, now: Now) -> WriteState {
         WriteState {
             dots: DotIssuer::new(actor),
+            latest_start: WallTime::default(),
             ballots: BallotIssuer::for_registers(actor),
             is_promise_slow: false,
             increments: RecentIncrements::new(now),

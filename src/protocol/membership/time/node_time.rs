@@ -35,10 +35,11 @@ pub enum TimeSource {
 
 impl NodeTime {
     /// The time for new dots: the wall clock, unless it is too far ahead of node time. A register's ballots must
-    /// exceed its dots, so a dot from the future would delay its tombstone GC (`dot_from_a_wrong_clock`).
+    /// exceed its dots, so a dot from the future would delay its tombstone GC (`dot_from_a_wrong_clock`). If node time is
+    /// unknown, the clients' estimate of it takes its place (`dot_from_a_node_without_time`).
     #[must_use]
-    pub fn for_dots(&self, wall: WallTime) -> WallTime {
-        wall.min(self.now.plus(DOTS_AHEAD_MAX))
+    pub fn for_dots(&self, wall: WallTime, client_time: WallTime) -> WallTime {
+        wall.min(self.if_known().unwrap_or(client_time).plus(DOTS_AHEAD_MAX))
     }
 
     /// The node time, unless it is unknown.

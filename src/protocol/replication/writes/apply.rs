@@ -47,7 +47,8 @@ pub(crate) fn submit(
 ) -> Result<Dot, Failure> {
     check_operation_is_remembered(write, env)?;
     let time = env.node.time();
-    let Some(dot) = env.writes.dots.issue(time.for_dots(env.node.now.wall)) else {
+    env.writes.latest_start = env.writes.latest_start.max(write.operation.started);
+    let Some(dot) = env.writes.dots.issue(env.time_for_dots()) else {
         let message =
             "the node is switching to a new actor id and cannot coordinate writes for a moment; try again";
         return Err(not_applied(Problem::new(Code::NotReady, message)));
