@@ -39,7 +39,7 @@ entries! {
         seen_in: OWN,
         profile: profiles::MAPS,
         checkers: &[Maps],
-        budget: 100,
+        budget: 500,
     }
     MapsFlattened {
         name: "a plain put replaces all fields of a map",

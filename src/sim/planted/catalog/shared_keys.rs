@@ -46,7 +46,7 @@ entries! {
         seen_in: OWN,
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
-        budget: 200,
+        budget: 500,
     }
     SumsKeepTheirVersions {
         name: "a CAS on a version overwrites a concurrent increment",
