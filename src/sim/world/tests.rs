@@ -232,10 +232,10 @@ fn zombie_exits_and_the_recovered_node_keeps_running() {
     for seed in 1..=5 {
         let mut world = at_work(seed, 3);
         let is_of_zombie = |operation: &Operation| operation.client > 8 && is_committed(operation);
-        let (partition, down) = (Duration::from_secs(5), Duration::from_secs(1));
+        let (partition, down) = (Duration::from_secs(15), Duration::from_secs(1));
         let World { duplicates, cluster, backups, clients, .. } = &mut world;
         duplicates.declare_lost(cluster, backups, clients, 0, partition, down);
-        world.run_for(Duration::from_secs(4));
+        world.run_for(Duration::from_secs(14));
         assert!(
             world.duplicates.running.is_some() && world.cluster.hosts.serves(0),
             "seed {seed}: both processes should be running"
