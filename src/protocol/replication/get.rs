@@ -39,6 +39,9 @@ enum State {
     /// A [round](super::round) of requests to the nearest R replicas, and to more if those are slow.
     Reading(QuorumRead),
     WritingBack(WriteBack),
+    /// The write-back was outdated. The next read needs a fresh request id, or a late acknowledgement could count towards
+    /// the write-back of another record.
+    Restarting,
 }
 
 impl Get {
@@ -65,6 +68,10 @@ impl Get {
                 match state {
                     State::Reading(read) => *read = read.restart(fresh, query.read.r, env)?,
                     State::WritingBack(write_back) => write_back.restart(query, env),
+                    State::Restarting => {
+                        *state =
+                            State::Reading(QuorumRead::start(fresh, &query.read.key, query.read.r, env)?);
+                    }
                 }
                 Ok(Progress::Renumbered)
             }
@@ -81,11 +88,11 @@ impl Get {
                 Step::Restart => Ok(Progress::Restart),
                 Step::Stored(record, replies) => self.answer(Some(&record), replies, env),
                 Step::ReadAgain => {
-                    self.state =
-                        State::Reading(QuorumRead::start(query.request, &query.read.key, query.read.r, env)?);
-                    Ok(Progress::Pending)
+                    self.state = State::Restarting;
+                    Ok(Progress::Restart)
                 }
             },
+            (State::Restarting, _) => Ok(Progress::Restart),
         }
     }
 
@@ -170,6 +177,7 @@ impl Operation for Get {
         self.query.deadline.min(match &self.state {
             State::Reading(read) => read.due(),
             State::WritingBack(write_back) => write_back.round.due(),
+            State::Restarting => Moment::NEVER,
         })
     }
 
@@ -177,6 +185,7 @@ impl Operation for Get {
         let wait = match &self.state {
             State::Reading(read) => read.wait(),
             State::WritingBack(write_back) => write_back.round.wait(),
+            State::Restarting => return None,
         };
         Some((self.query.origin, wait))
     }

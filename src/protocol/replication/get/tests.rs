@@ -365,6 +365,23 @@ fn write_back_starts_over_with_the_pins_that_a_replica_asks_for() {
 }
 
 #[test]
+fn late_acknowledgement_does_not_count_for_the_write_back_of_a_later_read() {
+    let mut harness = Harness::new();
+    harness.records.insert(key(), written(5, Some("v1")));
+    harness.send_request(get());
+    harness.run_disk();
+    harness.fetched_from(B, None);
+    let before = harness.last_request();
+    harness.refused_by(B, PeerRefusal::Collected);
+    // The second read finds another write, whose timestamp is lower.
+    harness.records.insert(key(), written(4, Some("v2")));
+    harness.run_disk();
+    harness.fetched_from(B, None);
+    assert_eq!(harness.receive(C, stored(before, Timestamp(5))), []);
+    assert_eq!(read_answer(&harness.stored_by(C, Timestamp(4))).values.len(), 1);
+}
+
+#[test]
 fn atomic_get_fails_when_too_few_replicas_can_store_the_merged_record() {
     let mut harness = Harness::new();
     harness.disk_refusal = Some(Refusal::DiskFull { free_bytes: 1 << 20, floor_bytes: 2 << 20 });
