@@ -1,6 +1,6 @@
 //! Exports keys in key order, with each transaction wholly or not at all.
 //!
-//! | output | how [rereads](crate::rereads) correct it |
+//! | output | how [rereads] correct it |
 //! | --- | --- |
 //! | a JSON file | the file is rewritten |
 //! | any other, if the cluster has had transactions | the scan waits in a temporary file |
