@@ -63,6 +63,15 @@ struct RingState {
     digest: OnceLock<SlotDigest>,
     /// Lost members that the current ring change does not wait for.
     given_up: Vec<NodeId>,
+    past: RingPast,
+}
+
+/// What a version of the ring shows about the earlier ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RingPast {
+    pub has_former_members: bool,
+    /// Whether a change of the replication factor has ever begun.
+    pub has_changed_replicas: bool,
 }
 
 /// Placement during a ring change.
@@ -150,7 +159,7 @@ impl RingView {
         entries: impl IntoIterator<Item = &'a Entry>,
     ) -> Option<RingView> {
         let (members, replica_bytes) = ring_members(entries)?;
-        Some(RingView::assemble(cluster, replicas, (RingVersion::FIRST, &members, None), replica_bytes, &[]))
+        Some(RingView::assemble(cluster, replicas, (RingVersion::FIRST, &members, None), replica_bytes, None))
     }
 
     /// Builds the view of a later ring version. `amnesia` returns each member's amnesia generation as stored
@@ -171,7 +180,7 @@ impl RingView {
         let replica_bytes = |node: NodeId| [&node.0.to_le_bytes()[..], &amnesia(node).to_le_bytes()].concat();
         let replica_bytes = ring.all_members().map(|node| (node, replica_bytes(node))).collect();
         let members = ring.members().as_slice();
-        RingView::assemble(cluster, replicas, (ring.version(), members, next), replica_bytes, ring.given_up())
+        RingView::assemble(cluster, replicas, (ring.version(), members, next), replica_bytes, Some(ring))
     }
 
     /// Builds a view, reusing a live view on this thread, or at least its rings, where possible.
@@ -180,8 +189,12 @@ impl RingView {
         replicas: Replicas,
         (version, members, next): (RingVersion, &[RingMember], Option<NextMembers<'_>>),
         replica_bytes: BTreeMap<NodeId, ReplicaBytes>,
-        given_up: &[NodeId],
+        versioned: Option<&VersionedRing>,
     ) -> RingView {
+        let past = versioned.map_or_default(|ring| RingPast {
+            has_former_members: ring.retired().next().is_some(),
+            has_changed_replicas: ring.stated_replicas().is_some(),
+        });
         let in_use: Vec<Arc<RingState>> = VIEWS_IN_USE.with_borrow_mut(|views| {
             views.retain(|view| view.strong_count() > 0);
             views.iter().filter_map(Weak::upgrade).collect()
@@ -194,6 +207,7 @@ impl RingView {
                 })
             };
             (view.cluster, view.version, view.ring.replicas()) == (cluster, version, replicas)
+                && view.past == past
                 && view.replica_bytes == replica_bytes
                 && view.ring.is_of(members)
                 && view.change.as_ref().map_or(next.is_none(), next_of)
@@ -215,7 +229,7 @@ impl RingView {
         let groups = SlotGroups::new(&ring, change.as_ref().map_or(&ring, |change| &change.next));
         let digests = digests(cluster, version, &ring, joint, &groups, &replica_bytes);
         let shared_slots = replica_bytes.keys().map(|node| (*node, OnceLock::new())).collect();
-        let given_up = given_up.to_vec();
+        let given_up = versioned.map_or_default(|ring| ring.given_up().to_vec());
         let view = Arc::new(RingState {
             cluster,
             version,
@@ -228,6 +242,7 @@ impl RingView {
             replica_sets: OnceLock::new(),
             digest: OnceLock::new(),
             given_up,
+            past,
         });
         VIEWS_IN_USE.with_borrow_mut(|views| views.push(Arc::downgrade(&view)));
         RingView(view)
@@ -269,6 +284,11 @@ impl RingView {
     #[must_use]
     pub fn given_up(&self) -> &[NodeId] {
         &self.0.given_up
+    }
+
+    #[must_use]
+    pub fn past(&self) -> RingPast {
+        self.0.past
     }
 
     /// Whether the ring is changing.

@@ -16,6 +16,9 @@ use starling_core::wire::changes::{LogCursor, WatchCursor};
 use starling_core::wire::client::Level;
 use starling_core::wire::history::HistoryPage;
 
+/// The number of ring versions that it takes a node to join and to leave again.
+const VERSIONS_OF_A_STAY: u64 = 6;
+
 /// The page returned by each member that has replied, with the id of its data directory.
 pub(super) type Pages = BTreeMap<NodeId, (Incarnation, HistoryPage)>;
 
@@ -57,6 +60,14 @@ fn above_default(replicas: usize) -> Option<u8> {
     u8::try_from(replicas).ok().filter(|_| replicas > Replicas::THREE.get())
 }
 
+/// Whether a ring since the cursor may have given a slot fewer replicas than it has now (`watch_after_more_replicas`), or
+/// replicas that have left again (`watch_after_a_short_stay`). The logs of today's majorities may then lack its deletes.
+fn may_have_had_other_quorums(old: &WatchCursor, view: &RingView) -> bool {
+    let (versions, past) = (view.version().0.saturating_sub(old.ring.0), view.past());
+    (versions > 0 && (past.has_changed_replicas || old.logs.len() < view.fewest_replicas()))
+        || (versions >= VERSIONS_OF_A_STAY && past.has_former_members)
+}
+
 /// Returns the cursor after these pages, which were requested at `now`, or `None` if changes may have been
 /// lost.
 pub(super) fn advance(
@@ -87,7 +98,8 @@ pub(super) fn advance(
         !is_whole(**member) || (was.directory.is_some() && was.directory != logs[*member].directory)
     };
     if is_long_ago(old.caught_up_at)
-        && old.logs.iter().filter(is_unreadable).count() > view.fewest_replicas() / 2
+        && (may_have_had_other_quorums(old, view)
+            || old.logs.iter().filter(is_unreadable).count() > view.fewest_replicas() / 2)
     {
         return None;
     }
