@@ -62,7 +62,9 @@ impl PinnedRetries {
         else {
             return;
         };
-        if records.all(|record| record.is_none_or(|record| record.is_pinned(operation))) {
+        // If `gc.rest` is short, a GC round can find the pin on every replica, and release it, before a slow response.
+        let has_had_pin = |record: Record| record.is_pinned(operation) || record.has_released(operation);
+        if records.all(|record| record.is_none_or(has_had_pin)) {
             self.pinned.insert(dot);
         }
     }

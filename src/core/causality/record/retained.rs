@@ -98,6 +98,12 @@ impl Record {
         self.parts.retained.is_pinned(operation)
     }
 
+    /// Whether a GC round has released the pins of operations as old as this one.
+    #[must_use]
+    pub fn has_released(&self, operation: OperationId) -> bool {
+        operation.started < self.parts.retained.released_before
+    }
+
     /// The dot of an attempt of this operation, if the record has a mark of one.
     pub(super) fn attempt_of(&self, operation: OperationId) -> Option<Dot> {
         let retained = || self.parts.retained.iter().find(|mark| mark.operation == operation);
