@@ -138,6 +138,9 @@ impl RegisterWrite {
                 self.stage = Stage::Checking(precheck);
                 result
             }
+            Ok(Next::Propose(_)) if env.writes.holds.refuse(&attempt.write, env.node.now.monotonic) => {
+                return self.respond(Answer::Stepped(Stepped::Refused), None, env);
+            }
             Ok(Next::Propose(seen)) => {
                 if let Some(at) =
                     self.holds.check(&attempt.write, &mut env.writes.holds, env.node.now.monotonic)

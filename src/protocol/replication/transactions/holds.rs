@@ -59,6 +59,13 @@ impl Holds {
             _ => {}
         }
     }
+
+    /// Whether this is a lock that does not wait, and a backup holds it back. Such a hold lasts long, and the client may have
+    /// a way to write without a transaction.
+    pub(crate) fn refuse(&self, write: &Write, now: Moment) -> bool {
+        write.mutation.as_step().is_some_and(|step| !step.waits())
+            && self.0.values().any(|placed| placed.locks_only && now < placed.until && placed.delays(write))
+    }
 }
 
 impl Awaited {
@@ -78,11 +85,32 @@ impl Awaited {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::causality::Basis;
+
     use super::*;
     use crate::replication::harness::{key, put};
 
     fn hold(id: u64, locks_only: bool) -> Hold {
         Hold { id, keys: HeldKeys::Keys([key()].into()), locks_only, duration: Duration::from_secs(60) }
+    }
+
+    #[test]
+    fn only_a_backup_refuses_and_only_locks_that_do_not_wait() {
+        let lock = |waits| {
+            let (owner, patience) = (put("v").operation, Duration::ZERO);
+            let step =
+                Step::Lock { owner, patience, primary: None, staged: None, basis: Basis::Unread, waits };
+            Write { mutation: Mutation::Step(Box::new(step)), ..put("v") }
+        };
+        let (mut holds, now) = (Holds::default(), Moment(0));
+        holds.place(hold(1, false), now);
+        assert!(!holds.refuse(&lock(false), now));
+        holds.place(hold(2, true), now);
+        assert_eq!(
+            [lock(false), lock(true), put("v")].map(|write| holds.refuse(&write, now)),
+            [true, false, false]
+        );
+        assert!(!holds.refuse(&lock(false), now + Hold::DURATION_MAX));
     }
 
     #[test]
