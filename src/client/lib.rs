@@ -91,6 +91,8 @@ pub use results::receipt::Receipt;
 #[cfg(feature = "system")]
 #[doc(inline)]
 pub use system::{by_name::OptionsError, connect::ConnectOptions};
+#[doc(hidden)]
+pub use transaction::clauses::{Concluded, Effect};
 pub use transaction::entries::Entries;
 pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 

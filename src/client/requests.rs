@@ -16,6 +16,7 @@ pub(crate) mod list;
 pub(crate) mod map;
 pub(crate) mod put;
 pub(crate) mod set;
+mod tentative;
 pub(crate) mod transaction;
 pub(crate) mod update;
 pub(crate) mod when;

@@ -2,6 +2,7 @@
 
 mod attempt;
 mod batch;
+pub(crate) mod clauses;
 pub(crate) mod entries;
 mod locks;
 pub(crate) mod queue;

@@ -14,6 +14,7 @@ mod planted_macro;
 
 pub mod access;
 pub mod causality;
+pub mod clauses;
 pub mod codec;
 pub mod config;
 pub mod consensus;

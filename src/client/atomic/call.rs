@@ -117,11 +117,7 @@ impl<F, T> Call<F, T> {
 impl<T> Caller<T> {
     /// Waits for the result, at most until the call's own deadline. Its batch may have a later one.
     pub(crate) async fn result(self, platform: &dyn Platform) -> CallResult<T> {
-        let timeout = async {
-            platform.sleep_until(self.deadline + GRACE).await;
-            None
-        };
-        if let Some(result) = future::or(async { self.result.recv().await.ok() }, timeout).await {
+        if let Some(result) = self.result_by(self.deadline + GRACE, platform).await {
             return result;
         }
         Err(if self.abandon() == Stage::InBatch {
@@ -130,6 +126,33 @@ impl<T> Caller<T> {
             let message = "timed out reading the key, or waiting for other updates to it";
             WriteError::NotApplied { problem: Problem::new(Code::Timeout, message) }
         })
+    }
+
+    /// Like [`result`](Caller::result), but abandons the call and returns `None` if it is in no batch at this time.
+    pub(crate) async fn result_unless_waiting(
+        self,
+        at: Moment,
+        platform: &dyn Platform,
+    ) -> Option<CallResult<T>> {
+        if let Some(result) = self.result_by(at, platform).await {
+            return Some(result);
+        }
+        let is_waiting = {
+            let mut stage = lock(&self.stage);
+            if *stage == Stage::Waiting {
+                *stage = Stage::Abandoned;
+            }
+            *stage == Stage::Abandoned
+        };
+        if is_waiting { None } else { Some(self.result(platform).await) }
+    }
+
+    async fn result_by(&self, at: Moment, platform: &dyn Platform) -> Option<CallResult<T>> {
+        let timeout = async {
+            platform.sleep_until(at).await;
+            None
+        };
+        future::or(async { self.result.recv().await.ok() }, timeout).await
     }
 
     /// Returns the stage that the call had reached.

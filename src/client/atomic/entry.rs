@@ -9,6 +9,7 @@ use starling_core::wire::client::{Code, Problem};
 
 use super::updater::Snapshot;
 use crate::error::WriteError;
+use crate::results::reading::Reading;
 
 /// A key's value and expiry time, as seen by an [atomic update](crate::AtomicKey::update).
 ///
@@ -55,6 +56,16 @@ impl AtomicEntry {
             has_expired: snapshot.has_expired,
             ..AtomicEntry::new(snapshot.value.clone(), snapshot.expires, now)
         }
+    }
+
+    /// The entry of a key that is no map, for a function that only reads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_reading(reading: &Reading, now: WallTime) -> AtomicEntry {
+        let mut entry =
+            AtomicEntry::new(reading.values().last().cloned(), reading.expiries().last().flatten(), now);
+        entry.has_siblings = reading.values().len() > 1;
+        entry
     }
 
     /// Applies the changes that a function made to a copy of this entry. The function may also have assigned

@@ -84,9 +84,8 @@ impl<'a> ConsistentRead<'a> {
 
     /// Returns one reading for each of `wanted`, in the same order.
     pub(crate) async fn of_keys(mut self, wanted: &[Bytes]) -> Result<Vec<Reading>, ReadError> {
-        let began = self.cluster.positions.now();
-        let first = ManyReads::all(self.cluster, wanted.to_vec(), ReadMode::Peek, self.options()?).await?;
-        if first.iter().all(|reading| reading.unchanged_since.is_some_and(|since| since <= began)) {
+        let (first, is_enough) = self.first_pass(wanted.to_vec()).await?;
+        if is_enough {
             return Ok(first);
         }
         let mut earlier = by_key(first);
@@ -108,6 +107,30 @@ impl<'a> ConsistentRead<'a> {
             earlier = later;
         };
         Ok(wanted.iter().filter_map(|key| found.get(key).cloned()).collect())
+    }
+
+    /// Makes at most two passes. Returns the readings of the keys that have not changed between them, and the other keys.
+    pub(crate) async fn of_steady_keys(
+        self,
+        keys: Vec<Bytes>,
+    ) -> Result<(Vec<Reading>, Vec<Bytes>), ReadError> {
+        let (first, is_enough) = self.first_pass(keys.clone()).await?;
+        if is_enough {
+            return Ok((first, Vec::new()));
+        }
+        let mut later = self.pass(keys).await?;
+        let failed = changed(&by_key(first), &later);
+        failed.iter().for_each(|key| _ = later.remove(key));
+        Ok((later.into_values().collect(), failed))
+    }
+
+    /// Also returns whether no key has changed since the read began.
+    async fn first_pass(&self, keys: Vec<Bytes>) -> Result<(Vec<Reading>, bool), ReadError> {
+        let began = self.cluster.positions.now();
+        let first = ManyReads::all(self.cluster, keys, ReadMode::Peek, self.options()?).await?;
+        let is_enough =
+            first.iter().all(|reading| reading.unchanged_since.is_some_and(|since| since <= began));
+        Ok((first, is_enough))
     }
 
     /// Reads the only busy key with a get, which gives the instant, provided that the others have not changed by then.

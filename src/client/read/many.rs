@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_lite::{Stream, StreamExt, future, stream};
-use starling_core::wire::client::ReadMode;
+use starling_core::wire::client::{Code, Problem, ReadMode, Reason};
 
 use super::Reader;
 use super::direct::DirectGet;
@@ -22,6 +22,9 @@ const WINDOW_KEYS_MAX: usize = 512;
 
 /// A window starts no more reads once it holds this many bytes of values.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
+
+/// A consistent read or a transaction keeps all of its values in memory.
+const ALL_BYTES_MAX: usize = 256 << 20;
 
 type ReadResult = Result<Reading, ReadError>;
 
@@ -41,9 +44,16 @@ impl ManyReads {
         common: CommonOptions,
     ) -> Result<Vec<Reading>, ReadError> {
         let options = ReadOptions { mode, common, ..ReadOptions::new(&cluster.options.deadlines) };
-        let mut readings = Vec::with_capacity(keys.len());
+        let (mut readings, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         let mut results = ManyReads { cluster: Arc::clone(cluster), keys, options }.results(true);
         while let Some(reading) = results.try_next().await? {
+            bytes += value_bytes(&reading);
+            if bytes > ALL_BYTES_MAX {
+                let message = format!("the keys hold over {} MiB; use fewer at once", ALL_BYTES_MAX >> 20);
+                return Err(ReadError::Refused(
+                    Problem::new(Code::ValueTooLarge, message).because(Reason::TooMuchAtOnce),
+                ));
+            }
             readings.push(reading);
         }
         Ok(readings)

@@ -139,10 +139,7 @@ impl AtomicKey {
         if reading.is_map() {
             return Err(ReadError::Refused(Problem::from(Refusal::IsAMap)));
         }
-        let expires = reading.expiries().last().flatten();
-        let mut entry = AtomicEntry::new(reading.values().last().cloned(), expires, self.client.node_time());
-        entry.has_siblings = reading.values().len() > 1;
-        Ok(entry)
+        Ok(AtomicEntry::of_reading(&reading, self.client.node_time()))
     }
 
     /// Replaces the value and its TTL. This is faster than an [update](AtomicKey::update), because it does

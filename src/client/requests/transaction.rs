@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::OperationId;
+use starling_core::time::Moment;
 use starling_core::wire::client::Level;
 
 use crate::atomic::call::{Access, CallOptions};
@@ -15,13 +16,13 @@ use crate::error::WriteError;
 use crate::lock::lock;
 use crate::transaction::entries::Entries;
 use crate::transaction::queue;
-use crate::transaction::request::{Ending, Request, Run, TIME_PER_KEY};
+use crate::transaction::request::{Ending, Request, Run};
 
 /// A strictly serializable transaction on several keys. Created by [`Client::transaction`].
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is run"]
 pub struct Transaction {
-    client: Client,
+    pub(super) client: Client,
     pub(super) keys: BTreeMap<Bytes, Access>,
     deadline: Option<Duration>,
     wait_for_owners: Duration,
@@ -58,6 +59,16 @@ impl Client {
         let keys = keys.into_iter().map(|key| (bytes_of(key), Access::Update)).collect();
         Transaction { client: self.clone(), keys, deadline: None, wait_for_owners: Duration::MAX }
     }
+
+    /// Waits until this client's transactions have released their locks, which they do after they have returned. Call it before
+    /// your program exits, or other requests for those keys wait until the nodes have done so. Gives up after the default
+    /// deadline of a transaction on all of those keys.
+    pub async fn settled(&self) {
+        let deadline = self.cluster.now() + self.transaction_deadline(self.transactions.busy_keys());
+        while self.transactions.busy_keys() > 0 && self.cluster.now() < deadline {
+            self.cluster.platform.sleep(Duration::from_millis(1)).await;
+        }
+    }
 }
 
 impl Transaction {
@@ -90,7 +101,7 @@ impl Transaction {
         T: Send + 'static,
         E: From<WriteError> + Send + 'static,
     {
-        let result = self.call(None, keeping_only_successes(function)).await?;
+        let result = self.call(None, None, keeping_only_successes(function)).await?;
         result.expect("only a transaction with an idempotency key can be a repetition")
     }
 
@@ -110,21 +121,19 @@ impl Transaction {
         E: From<WriteError> + Send + 'static,
     {
         let operation = operation.of_request(&Vec::from_iter(self.keys.keys()));
-        self.call(Some(operation), keeping_only_successes(function)).await?.transpose()
+        self.call(Some(operation), None, keeping_only_successes(function)).await?.ok().transpose()
     }
 
-    /// Returns the output of the function's last run, or `None` for a repetition.
+    /// Returns the output of the function's last run, or else the ending that has none.
     pub(super) async fn call<T: Send + 'static>(
         self,
         operation: Option<OperationId>,
+        gives_up_at: Option<Moment>,
         mut function: impl FnMut(&mut Entries) -> (Run, T) + Send + 'static,
-    ) -> Result<Option<T>, WriteError> {
-        let Transaction {
-            client: Client { cluster, atomic_queues, transactions, .. },
-            keys,
-            deadline,
-            wait_for_owners,
-        } = self;
+    ) -> Result<Result<T, Ending>, WriteError> {
+        let Transaction { client, keys, deadline, wait_for_owners } = self;
+        let time = deadline.unwrap_or(client.transaction_deadline(keys.len()));
+        let Client { cluster, atomic_queues, transactions, .. } = client;
         let last_output = Arc::new(Mutex::new(None));
         let output = Arc::clone(&last_output);
         let function = Box::new(move |entries: &mut Entries| {
@@ -133,17 +142,16 @@ impl Transaction {
             *lock(&output) = Some(result.map(|(_, output)| output));
             run
         });
-        let time = deadline.unwrap_or(cluster.options.deadlines.request + TIME_PER_KEY * keys.len() as u32);
         let options = CallOptions {
             access: Access::Update,
             w: Level::Majority,
             deadline: cluster.now() + time,
             wait_for_owners,
         };
-        let request = Request { keys, function, operation };
+        let request = Request { keys, function, operation, gives_up_at };
         let ending = queue::call(&cluster, (&transactions, &atomic_queues), request, options).await?;
         let output = lock(&last_output).take().filter(|_| ending == Ending::Ran);
-        Ok(output.map(|output| output.unwrap_or_else(|payload| panic::resume_unwind(payload))))
+        Ok(output.map(|output| output.unwrap_or_else(|payload| panic::resume_unwind(payload))).ok_or(ending))
     }
 }
 

@@ -6,16 +6,14 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
 use starling_core::causality::{Condition, OperationId};
+use starling_core::clauses::{Clauses, KeyAction};
 
 use super::transaction::Transaction;
-use crate::atomic::call::Access;
 use crate::client::{Client, bytes_of};
 use crate::error::WriteError;
 use crate::results::decided::Found;
-use crate::transaction::entries::Entries;
-use crate::transaction::request::Run;
+use crate::transaction::clauses::{self, Concluded};
 
 /// Writes that take effect together, provided that all conditions hold. Created by [`Client::when`].
 #[derive(Clone, Debug)]
@@ -24,13 +22,6 @@ pub struct When {
     transaction: Transaction,
     clauses: Clauses,
     operation: Option<OperationId>,
-}
-
-#[derive(Clone, Debug, Default, Serialize)]
-struct Clauses {
-    conditions: Vec<(Bytes, Condition)>,
-    /// Each key's value and TTL, or `None` to delete it.
-    writes: BTreeMap<Bytes, Option<(Bytes, Option<Duration>)>>,
 }
 
 /// The result of a transaction with conditions.
@@ -67,38 +58,39 @@ impl Client {
     ///
     /// A key without a condition is not read, and is replaced whatever it holds, as by [`AtomicKey::set`](crate::AtomicKey::set).
     pub fn when(&self, key: impl AsRef<[u8]>, condition: Condition) -> When {
-        When { transaction: self.transaction([&key]), clauses: Clauses::default(), operation: None }
-            .and(key, condition)
+        self.with_clauses(Clauses::default()).and(key, condition)
+    }
+
+    #[doc(hidden)]
+    pub fn with_clauses(&self, clauses: Clauses) -> When {
+        When { transaction: self.transaction(None::<Bytes>), clauses, operation: None }
     }
 }
 
 impl When {
     /// Adds a condition.
     pub fn and(mut self, key: impl AsRef<[u8]>, condition: Condition) -> When {
-        let key = bytes_of(key);
-        self.transaction.keys.insert(key.clone(), Access::Update);
-        self.clauses.conditions.push((key, condition));
+        self.clauses.conditions.push((bytes_of(key), condition));
         self
     }
 
     /// Replaces a key's values, and removes its TTL. If a key is written several times, the last write counts.
     pub fn set(self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> When {
-        self.write(bytes_of(key), Some((value.into(), None)))
+        self.then(key, KeyAction::Set { value: value.into(), ttl: None })
     }
 
     /// Like [`set`](When::set), for a value that expires.
     pub fn set_with_ttl(self, key: impl AsRef<[u8]>, value: impl Into<Bytes>, ttl: Duration) -> When {
-        self.write(bytes_of(key), Some((value.into(), Some(ttl))))
+        self.then(key, KeyAction::Set { value: value.into(), ttl: Some(ttl) })
     }
 
     /// Deletes a key.
     pub fn delete(self, key: impl AsRef<[u8]>) -> When {
-        self.write(bytes_of(key), None)
+        self.then(key, KeyAction::Delete)
     }
 
-    fn write(mut self, key: Bytes, value: Option<(Bytes, Option<Duration>)>) -> When {
-        self.transaction.keys.entry(key.clone()).or_insert(Access::Overwrite);
-        self.clauses.writes.insert(key, value);
+    fn then(mut self, key: impl AsRef<[u8]>, action: KeyAction) -> When {
+        self.clauses.actions.push((bytes_of(key), action));
         self
     }
 
@@ -117,32 +109,15 @@ impl When {
     pub fn wait_for_owners(self, at_most: Duration) -> When {
         When { transaction: self.transaction.wait_for_owners(at_most), ..self }
     }
-}
 
-impl Clauses {
-    fn apply(&self, entries: &mut Entries) -> (Run, Transacted) {
-        let holds = |(key, condition): &(Bytes, Condition)| match entries.stored.get(key) {
-            Some(found) => found.satisfies(condition),
-            None => Found { values: Vec::from_iter(entries[key].value().cloned()), version: None }
-                .satisfies(condition),
-        };
-        if !self.conditions.iter().all(holds) {
-            // A value that this batch has yet to store has no version.
-            let found = |(key, _): &(Bytes, Condition)| Some((key.clone(), entries.stored.get(key)?.clone()));
-            let found: Option<BTreeMap<Bytes, Found>> = self.conditions.iter().map(found).collect();
-            let run = if found.is_some() { Run::Failed } else { Run::Deferred };
-            return (run, Transacted::NotDone(found.unwrap_or_default()));
-        }
-        for (key, value) in &self.writes {
-            let entry = &mut entries[key];
-            match value {
-                Some((value, ttl)) => entry.overwrite(value.clone(), ttl.map(|ttl| entry.now().plus(ttl))),
-                None => entry.delete(),
-            }
-            // A key that was not read only seems absent.
-            entry.is_changed = true;
-        }
-        (Run::Succeeded, Transacted::Done)
+    /// Runs the transaction, and returns the effect of each action too.
+    #[doc(hidden)]
+    pub async fn conclude(self) -> Result<Concluded, WriteError> {
+        let When { mut transaction, clauses, operation } = self;
+        transaction.keys = clauses::keys_of(&clauses);
+        let operation = operation.map(|operation| operation.of_request(&clauses));
+        let ran = transaction.call(operation, None, move |entries| clauses::apply(&clauses, entries)).await?;
+        ran.unwrap_or(Ok(Concluded::Repeated))
     }
 }
 
@@ -151,13 +126,11 @@ impl IntoFuture for When {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let When { transaction, clauses, operation } = self;
-        let operation = operation.map(|operation| operation.of_request(&clauses));
         Box::pin(async move {
-            Ok(transaction
-                .call(operation, move |entries| clauses.apply(entries))
-                .await?
-                .unwrap_or(Transacted::Done))
+            Ok(match self.conclude().await? {
+                Concluded::Done(_) | Concluded::Repeated => Transacted::Done,
+                Concluded::NotDone(found) => Transacted::NotDone(found),
+            })
         })
     }
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use futures_lite::future;
 use starling_core::causality::{Basis, Refusal, Staged};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
@@ -72,8 +73,11 @@ impl Attempt<'_> {
         let mut read = self.lock_contended(contended).await?;
         let unlocked =
             self.keys.iter().filter(|(key, access)| **access == Access::Update && !contended.contains(*key));
-        let mut peeked = self.peek(unlocked.map(|(key, _)| key.clone()).collect()).await?;
-        conflict_on(changed(&peeked, &peeked))?;
+        let is_tentative = calls.iter().all(|call| call.function.gives_up_at.is_some());
+        let peek = self.peek(unlocked.map(|(key, _)| key.clone()).collect());
+        let (peeked, refused) = future::zip(peek, self.lock_primary_early(is_tentative)).await;
+        let mut peeked = peeked?;
+        conflict_on(changed(&peeked, &peeked).into_iter().chain(refused?).collect())?;
         read.extend(peeked.clone());
 
         let mut entries = self.entries(&read)?;
@@ -124,6 +128,16 @@ impl Attempt<'_> {
             }
         }
         Ok(read)
+    }
+
+    /// The overwrites of a pipeline do not depend on its reads, so it saves a round trip by locking one of them meanwhile.
+    /// Returns that key if the lock is refused.
+    async fn lock_primary_early(&self, is_tentative: bool) -> Result<Option<Bytes>, WriteError> {
+        let mut overwritten =
+            self.keys.iter().filter(|(_, access)| is_tentative && **access == Access::Overwrite);
+        let Some((key, _)) = overwritten.next() else { return Ok(None) };
+        let locked = self.locks.take(key, (Basis::Unread, None), false, self.options()).await?;
+        Ok(matches!(locked, Locked::No).then(|| key.clone()))
     }
 
     /// The primary's write goes with the commit, and the others with their locks.

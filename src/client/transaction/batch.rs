@@ -9,7 +9,7 @@ use starling_core::causality::patience_max;
 
 use super::attempt::{Attempt, Failure};
 use super::locks::Locks;
-use super::request::TransactionCall;
+use super::request::{Ending, TransactionCall};
 use crate::atomic::call::Access;
 use crate::cluster::Cluster;
 use crate::error::WriteError;
@@ -53,10 +53,10 @@ pub(super) async fn run(
         if let Some(time) = attempt.locks.ballot_time {
             *lock(ballot_time) = time;
         }
-        let mut results = Vec::new();
+        let (mut results, mut conflicts) = (Vec::new(), Vec::new());
         match result {
             Ok(committed) => results = committed,
-            Err(Failure::Conflict(keys)) => contended.extend(keys),
+            Err(Failure::Conflict(keys)) => conflicts = keys,
             Err(Failure::Aborted) => patience = 2 * patience.max(cluster.now().since(began)),
             // The functions have used a wrong estimate of node time.
             Err(Failure::Error(_)) if !attempt.locks.time.agrees_with(cluster.time()) => {}
@@ -70,12 +70,16 @@ pub(super) async fn run(
         for call in std::mem::take(&mut calls) {
             match results.next().flatten() {
                 Some(result) => call.finish(result),
+                None if call.function.gives_up_at.is_some() => {
+                    call.finish(Ok(Ending::GaveUp(conflicts.clone())))
+                }
                 None => {
                     call.leave_batch();
                     calls.push(call);
                 }
             }
         }
+        contended.extend(conflicts);
         attempt.locks.settle().await;
     }
 }

@@ -51,10 +51,29 @@ pub(crate) async fn call(
     options: CallOptions,
 ) -> CallResult<Ending> {
     request.check_size()?;
+    let gives_up_at = request.gives_up_at;
     let (call, caller) = Call::new(request, options);
     let batches = lock(&queue.state).admit([call]);
     start(batches, cluster, queue, executor);
-    caller.result(&*cluster.platform).await
+    match gives_up_at {
+        Some(at) => caller
+            .result_unless_waiting(at, &*cluster.platform)
+            .await
+            .unwrap_or(Ok(Ending::GaveUp(Vec::new()))),
+        None => caller.result(&*cluster.platform).await,
+    }
+}
+
+impl TransactionQueue {
+    /// The number of keys of the batches that have not settled.
+    pub(crate) fn busy_keys(&self) -> usize {
+        lock(&self.state).busy.len()
+    }
+
+    pub(crate) fn is_busy(&self, key: &Bytes) -> bool {
+        let state = lock(&self.state);
+        state.busy.contains(key) || state.wanted.contains(key)
+    }
 }
 
 fn start(batches: Vec<Batch>, cluster: &Arc<Cluster>, queue: &Arc<TransactionQueue>, executor: &Arc<Queues>) {
@@ -138,7 +157,8 @@ mod tests {
     /// Queues a transaction on keys of one letter. Returns the keys and the number of calls of each batch that starts.
     fn push(state: &mut State, callers: &mut Vec<Caller<Ending>>, keys: &str) -> Vec<(String, usize)> {
         let keys = keys.bytes().map(|key| (Bytes::from(vec![key]), Access::Update)).collect();
-        let request = Request { keys, function: Box::new(|_| Run::Succeeded), operation: None };
+        let request =
+            Request { keys, function: Box::new(|_| Run::Succeeded), operation: None, gives_up_at: None };
         let (access, w) = (Access::Update, Level::Majority);
         let (call, caller) = Call::new(
             request,

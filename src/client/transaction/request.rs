@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{OperationId, TRANSACTION_KEYS_MAX};
-use starling_core::wire::client::{Code, Problem};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Code, Problem, Reason};
 
 use super::entries::Entries;
 use crate::atomic::call::{Access, Call};
@@ -24,6 +25,8 @@ pub(crate) struct Request {
     pub(crate) function: Box<dyn FnMut(&mut Entries) -> Run + Send>,
     /// The operation of the commit, if it comes from an idempotency key.
     pub(crate) operation: Option<OperationId>,
+    /// Set for a [tentative](crate::requests::tentative) transaction, which makes one attempt, and must begin its commit by then.
+    pub(crate) gives_up_at: Option<Moment>,
 }
 
 /// The result of one run of a function.
@@ -37,12 +40,14 @@ pub(crate) enum Run {
 }
 
 /// How a transaction has ended, unless it has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     /// The function's last run counts.
     Ran,
     /// An earlier transaction with the same idempotency key had committed.
     Repeated,
+    /// A tentative transaction has had no effect. These keys have caused a conflict.
+    GaveUp(Vec<Bytes>),
 }
 
 pub(super) type TransactionCall = Call<Request, Ending>;
@@ -62,5 +67,5 @@ impl Request {
 
 pub(super) fn too_large(code: Code, size: usize, unit: &str, limit: usize) -> WriteError {
     let message = format!("the transaction has {size} {unit}; at most {limit} are allowed");
-    WriteError::NotApplied { problem: Problem::new(code, message) }
+    WriteError::NotApplied { problem: Problem::new(code, message).because(Reason::TooMuchAtOnce) }
 }

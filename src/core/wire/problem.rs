@@ -34,6 +34,8 @@ pub enum Reason {
     },
     /// The node has not heard of the node that a ring change adds, or that node may not join.
     CannotJoin,
+    /// A transaction or a consistent read is beyond its limits, although each of its keys is within them.
+    TooMuchAtOnce,
 }
 
 impl Problem {
