@@ -27,7 +27,7 @@ pub(super) async fn respond(
         Some(ClientFault::DelayReply { millis }) => {
             Timer::after(Duration::from_millis(millis.into())).await;
         }
-        None => {}
+        Some(ClientFault::KillTransaction { .. }) | None => {}
     }
     Some(response)
 }

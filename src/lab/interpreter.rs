@@ -194,7 +194,9 @@ impl Interpreter {
             return self.command(command?, &words, request);
         }
         let why_left_out = match verb.as_str() {
-            "lose-reply" | "lose-request" | "delay-reply" => Some("a scenario has no client faults"),
+            "lose-reply" | "lose-request" | "delay-reply" | "kill-transaction" => {
+                Some("a scenario has no client faults")
+            }
             "load" if words.len() > 1 => Some("a scenario has no background load"),
             "http" | "redis" => Some("the requests of other clients are not recorded"),
             "rolling-restart" => Some("in a scenario, restart each node and wait"),

@@ -75,7 +75,7 @@ impl Dispatcher {
             Some(ClientFault::DelayReply { millis }) => {
                 Timer::after(Duration::from_millis(millis.into())).await;
             }
-            None => {}
+            Some(ClientFault::KillTransaction { .. }) | None => {}
         }
         reply
     }

@@ -6,8 +6,11 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_io::{Async, Timer};
+use starling_core::causality::Step;
 use starling_core::codec;
-use starling_core::wire::client::{AnswerFrame, ClientFault, ClientFaultSource};
+use starling_core::wire::client::{
+    AnswerFrame, ClientFault, ClientFaultSource, FaultQuery, KeyRequest, RangeRequest, Request,
+};
 use starling_transport::identity::Identity;
 use starling_transport::link::LinkSender;
 
@@ -26,21 +29,31 @@ impl ClientFaults {
     pub(super) fn source(&self) -> Option<ClientFaultSource> {
         self.0.get()?.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
+}
 
-    /// The port to [`ask`] about this QUIC client's writes. The node's own gateways are exempt, because HTTP
-    /// faults are injected between the gateway and its client.
-    pub(super) fn port_for(&self, client: &Identity) -> Option<u16> {
-        let source = self.source()?;
-        (!client.is_node() && client.name() != source.exempt_client).then_some(source.port)
+/// The question to [`ask`] about a QUIC client's request, if any. The node's own gateways are exempt, because HTTP
+/// faults are injected between the gateway and its client.
+pub(super) fn query(source: &ClientFaultSource, client: &Identity, request: &Request) -> Option<FaultQuery> {
+    let is_exempt = client.is_node() || client.name() == source.exempt_client;
+    let step = match request {
+        Request::Key(KeyRequest::Write(write)) => write.mutation.as_step(),
+        Request::Range(RangeRequest::Insert(_)) => None,
+        _ => return None,
+    };
+    match step {
+        None => (!is_exempt).then_some(FaultQuery::Write),
+        Some(Step::Lock { .. }) => None,
+        Some(&Step::Commit { dot, .. }) => Some(FaultQuery::Commit { lock: dot, is_exempt }),
+        Some(&Step::Release { dot, .. }) => Some(FaultQuery::Release { lock: dot }),
     }
 }
 
 /// Asks the lab which fault to inject into one write.
-pub(super) async fn ask(port: u16) -> Option<ClientFault> {
+pub(super) async fn ask(port: u16, query: FaultQuery) -> Option<ClientFault> {
     let exchange = async {
         let socket = Async::<UdpSocket>::bind((Ipv4Addr::LOCALHOST, 0))?;
         socket.get_ref().connect((Ipv4Addr::LOCALHOST, port))?;
-        socket.send(&[0]).await?;
+        socket.send(&codec::encode(&query)).await?;
         let mut reply = [0; 16];
         let length = socket.recv(&mut reply).await?;
         codec::decode(&reply[..length]).map_err(io::Error::other)

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use prometheus::proto::MetricFamily;
 use starling_core::id::ClusterId;
-use starling_core::wire::client::{ClientFault, NodeSettings, Status};
+use starling_core::wire::client::{ClientFault, FaultQuery, NodeSettings, Status};
 use starling_protocol::input::Input;
 use starling_transport::{BindError, CloseCode, Credentials};
 
@@ -86,7 +86,7 @@ impl NodeHandle {
     /// The fault to inject into a client's write. Always `None` outside a lab.
     pub async fn next_client_fault(&self) -> Option<ClientFault> {
         let port = self.driver.upgrade()?.client_faults().source()?.port;
-        client_faults::ask(port).await
+        client_faults::ask(port, FaultQuery::Write).await
     }
 
     /// Applies the settings that need no restart. `settings` is reported to clients from now on.

@@ -28,6 +28,8 @@ use super::{access, relay};
 
 const EXPIRED: &str = "the client certificate or its CA has expired, or it was revoked: issue a new certificate with `starling cert client`";
 
+const KILLED: &str = "the lab has killed this transaction's client";
+
 /// Handles admin requests, which concern the process rather than the protocol.
 #[derive(Clone)]
 pub(super) struct AdminHandler {
@@ -89,7 +91,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
     while receiver.next_batch(&mut frames).await.is_ok() {
         let Some(driver) = driver.upgrade() else { break };
         let has_expired = expiry.has_passed(&sender, driver.peers().endpoint());
-        let fault_port = driver.client_faults().port_for(&identity);
+        let fault_source = driver.client_faults().source();
         for frame in frames.drain(..) {
             let Ok(ClientFrame { id, deadline_ms, mut request }) = codec::sharing(&frame, codec::decode)
             else {
@@ -130,13 +132,15 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     ServerRequest::Settings => Answer::Settings(driver.settings()),
                 },
                 (_, request) => {
-                    if let (
-                        Some(port),
-                        Request::Key(KeyRequest::Write(_)) | Request::Range(RangeRequest::Insert(_)),
-                    ) = (fault_port, &request)
+                    if let Some(source) = &fault_source
+                        && let Some(query) = client_faults::query(source, &identity, &request)
                     {
-                        match client_faults::ask(port).await {
+                        match client_faults::ask(source.port, query).await {
                             Some(ClientFault::LoseRequest) => continue,
+                            Some(ClientFault::KillTransaction { .. }) => {
+                                answer(&sender, id, Answer::Refused(Problem::new(Code::Unavailable, KILLED)));
+                                continue;
+                            }
                             Some(fault) => driver.inject_into_reply(session, id, fault),
                             None => {}
                         }

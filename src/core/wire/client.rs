@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::access::AccessAnswer;
 use super::activity::Activity;
 pub use super::changes::{ChangePage, PollChanges};
-pub use super::client_fault::{ClientFault, ClientFaultSource};
+pub use super::client_fault::{ClientFault, ClientFaultSource, FaultQuery};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
 use super::decisions::DecidedKeys;
 pub use super::direct_read::{DirectRead, DirectReply};

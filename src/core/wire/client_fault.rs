@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::causality::Dot;
+
 /// The fault to inject into one client write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientFault {
@@ -14,13 +16,29 @@ pub enum ClientFault {
     LoseReply,
     /// The write is executed at once, and its reply is held back.
     DelayReply { millis: u32 },
+    /// The client of a transaction dies just before or after its commit. To imitate that, nodes refuse its further steps.
+    KillTransaction { has_committed: bool },
+}
+
+/// The request about which a node asks the lab. A transaction counts as one write, at its commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FaultQuery {
+    Write,
+    /// If `is_exempt`, only [`ClientFault::KillTransaction`] applies.
+    Commit {
+        lock: Dot,
+        is_exempt: bool,
+    },
+    Release {
+        lock: Dot,
+    },
 }
 
 /// Where a node asks for the fault to inject into each client write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientFaultSource {
-    /// The lab's UDP port on 127.0.0.1. For each write, the node sends it one byte, and receives an
-    /// `Option<ClientFault>`, encoded by [`codec::encode`](crate::codec::encode).
+    /// The lab's UDP port on 127.0.0.1. For each write, the node sends it a [`FaultQuery`], and receives an
+    /// `Option<ClientFault>`, both encoded by [`codec::encode`](crate::codec::encode).
     pub port: u16,
     /// The name in the certificate of the lab's own clients, whose writes are left alone.
     pub exempt_client: String,

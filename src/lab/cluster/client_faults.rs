@@ -1,4 +1,4 @@
-//! Faults between clients and the cluster: lost requests, lost replies and late replies.
+//! Faults between clients and the cluster: lost requests, lost replies, late replies, and transactions whose client dies.
 //!
 //! ```text
 //! Redis client ──▶ the lab's gateway ───────────────┐
@@ -10,15 +10,16 @@
 
 pub mod command;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_io::Async;
+use starling_core::causality::Dot;
 use starling_core::codec;
 use starling_core::rng::Rng;
-use starling_core::wire::client::ClientFault;
+use starling_core::wire::client::{ClientFault, FaultQuery};
 
 use self::command::{Rule, Writes};
 
@@ -31,6 +32,8 @@ struct ActiveRule {
     rule: Rule,
     rng: Rng,
     injected: u64,
+    /// The primary locks of the transactions that the rule has killed.
+    killed: BTreeSet<Dot>,
 }
 
 impl ActiveRule {
@@ -44,12 +47,15 @@ impl ActiveRule {
     }
 }
 
+const KILL_RANK: u8 = 3;
+
 /// A write gets the fault of the lowest rank that hits it.
 fn rank(fault: ClientFault) -> u8 {
     match fault {
         ClientFault::LoseRequest => 0,
         ClientFault::LoseReply => 1,
         ClientFault::DelayReply { .. } => 2,
+        ClientFault::KillTransaction { .. } => KILL_RANK,
     }
 }
 
@@ -63,7 +69,7 @@ impl ClientFaults {
         if rule.is_off() {
             self.lock().remove(&rank);
         } else {
-            self.lock().insert(rank, ActiveRule { rule, rng, injected: 0 });
+            self.lock().insert(rank, ActiveRule { rule, rng, injected: 0, killed: BTreeSet::new() });
         }
     }
 
@@ -85,7 +91,34 @@ impl ClientFaults {
     /// Decides what happens to one write.
     #[must_use]
     pub fn next_write(&self) -> Option<ClientFault> {
-        self.lock().values_mut().find_map(|active| active.hits_next_write().then_some(active.rule.fault))
+        self.lock()
+            .range_mut(..KILL_RANK)
+            .find_map(|(_, active)| active.hits_next_write().then_some(active.rule.fault))
+    }
+
+    fn answer(&self, query: FaultQuery) -> Option<ClientFault> {
+        match query {
+            FaultQuery::Write => self.next_write(),
+            FaultQuery::Commit { lock, is_exempt } => {
+                self.kill(lock, true).or_else(|| (!is_exempt).then(|| self.next_write()).flatten())
+            }
+            FaultQuery::Release { lock } => self.kill(lock, false),
+        }
+    }
+
+    /// The fault for a step of the transaction with this primary lock, if its client has died or dies now. A client
+    /// that cannot release its primary releases no other lock either.
+    fn kill(&self, lock: Dot, is_commit: bool) -> Option<ClientFault> {
+        let mut rules = self.lock();
+        let active = rules.get_mut(&KILL_RANK)?;
+        if !active.killed.contains(&lock) {
+            (is_commit && active.hits_next_write()).then_some(())?;
+            active.killed.insert(lock);
+            if active.rule.fault == (ClientFault::KillTransaction { has_committed: true }) {
+                return Some(ClientFault::LoseReply);
+            }
+        }
+        Some(active.rule.fault)
     }
 
     /// Starts answering the [nodes' questions](starling_core::wire::client_fault) until the process exits, and
@@ -94,9 +127,11 @@ impl ClientFaults {
         let socket = Async::<UdpSocket>::bind((Ipv4Addr::LOCALHOST, 0))?;
         let (port, faults) = (socket.get_ref().local_addr()?.port(), self.clone());
         async_std::task::spawn(async move {
-            while let Ok((_, node)) = socket.recv_from(&mut [0]).await {
+            let mut query = [0; 64];
+            while let Ok((length, node)) = socket.recv_from(&mut query).await {
+                let fault = codec::decode(&query[..length]).ok().and_then(|query| faults.answer(query));
                 // The node may have been killed meanwhile.
-                let _ = socket.send_to(&codec::encode(&faults.next_write()), node).await;
+                let _ = socket.send_to(&codec::encode(&fault), node).await;
             }
         });
         Ok(port)

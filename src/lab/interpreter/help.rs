@@ -17,7 +17,7 @@ Keys     set KEY VALUE            store a value
          explain KEY              show every replica's copy
          with w=one, r=all        choose how many replicas must answer
          with via=n1              choose the node that gets the request
-         also put, delete, list, increment, expire, map
+         also put, delete, list, increment, expire, map, transaction
 Network  partition n1,n2 | n3     drop all traffic between the groups
          heal                     remove all faults
          also cut, delay, loss, duplicate, reorder, rtt
@@ -28,7 +28,8 @@ Nodes    status                   show processes, health and faults
 Ring     ring [KEY], members      show who stores what, and who is up
          also add, leave, remove, replace, replicas
 Clients  load on                  read and write in the background
-         also http, redis, lose-reply, lose-request, delay-reply
+         also http, redis, lose-reply, lose-request, delay-reply,
+         kill-transaction
 Lab      web                      serve the lab's web page
          save FILE                turn this session into a scenario
          help COMMAND             explain a command and its options
@@ -39,6 +40,7 @@ const OTHERS: &[(&str, &str)] = &[
     client_faults::COMMANDS[0],
     client_faults::COMMANDS[1],
     client_faults::COMMANDS[2],
+    client_faults::COMMANDS[3],
     ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
     ("members [n1|matrix]", "show the members as n1 sees them, or as every node does"),
     ("ring [KEY]", "show each node's share of the ring, or the replicas of a key"),

@@ -7,10 +7,14 @@ use starling_core::units::{self, Bare, Kind};
 use starling_core::wire::client::ClientFault;
 
 /// The usage and description of each command.
-pub const COMMANDS: [(&str, &str); 3] = [
+pub const COMMANDS: [(&str, &str); 4] = [
     ("lose-reply next [N]|10% [seed=N]|off", "execute clients' writes, but do not reply"),
     ("lose-request next [N]|10% [seed=N]|off", "neither execute clients' writes nor reply"),
     ("delay-reply 2s [next [N]|10% [seed=N]]|off", "execute clients' writes at once, but reply late"),
+    (
+        "kill-transaction before-commit|after-commit [next [N]|10% [seed=N]]|off",
+        "stop a transaction's client at this step, and leave its locks to the nodes",
+    ),
 ];
 
 const DELAY_MAX: Duration = Duration::from_secs(60);
@@ -40,7 +44,8 @@ impl Rule {
         let rule = match verb.as_str() {
             "lose-reply" => writes(rest).map(|writes| Rule { fault: ClientFault::LoseReply, writes }),
             "lose-request" => writes(rest).map(|writes| Rule { fault: ClientFault::LoseRequest, writes }),
-            _ => delay(rest),
+            "delay-reply" => delay(rest),
+            _ => kill(rest),
         };
         Some(rule.map_err(|why| format!("{why}; usage: {usage}")))
     }
@@ -55,18 +60,25 @@ impl Rule {
     /// Describes the effect of the command in one sentence.
     #[must_use]
     pub fn effect(&self) -> String {
+        let mut noun = "write";
+        let mut whose = (" from other clients", "; this prompt's writes are exempt");
         let (fault, name) = match self.fault {
+            ClientFault::KillTransaction { has_committed } => {
+                (noun, whose) = ("transaction", ("", ""));
+                let step = if has_committed { "after" } else { "before" };
+                (format!("abandoned just {step} the commit"), "kill-transaction")
+            }
             ClientFault::LoseRequest => ("lost".to_owned(), "lose-request"),
             ClientFault::LoseReply => ("executed, but not answered".to_owned(), "lose-reply"),
             ClientFault::DelayReply { millis } => (format!("answered {millis} ms late"), "delay-reply"),
         };
         let writes = match self.writes {
             _ if self.is_off() => return format!("{name} is off"),
-            Writes::Next(1) => "the next write".to_owned(),
-            Writes::Next(count) => format!("the next {count} writes"),
-            Writes::Share { per_mille, .. } => format!("{}% of the writes", f32::from(per_mille) / 10.0),
+            Writes::Next(1) => format!("the next {noun}"),
+            Writes::Next(count) => format!("the next {count} {noun}s"),
+            Writes::Share { per_mille, .. } => format!("{}% of the {noun}s", f32::from(per_mille) / 10.0),
         };
-        format!("{writes} from other clients will be {fault}; this prompt's writes are exempt")
+        format!("{writes}{} will be {fault}{}", whose.0, whose.1)
     }
 }
 
@@ -81,6 +93,17 @@ fn delay(words: &[String]) -> Result<Rule, String> {
     }
     let writes = if rest.is_empty() { Writes::Share { per_mille: 1_000, seed: 0 } } else { writes(rest)? };
     Ok(Rule { fault: ClientFault::DelayReply { millis: delay.as_micros().div_ceil(1_000) as u32 }, writes })
+}
+
+fn kill(words: &[String]) -> Result<Rule, String> {
+    let (step, rest) = words.split_first().ok_or("missing before-commit or after-commit")?;
+    let (has_committed, writes) = match (step.as_str(), rest) {
+        ("off", []) => (false, Writes::Next(0)),
+        ("before-commit" | "after-commit", []) => (step == "after-commit", Writes::Next(1)),
+        ("before-commit" | "after-commit", _) => (step == "after-commit", writes(rest)?),
+        _ => return Err(format!("expected before-commit or after-commit, not {step:?}")),
+    };
+    Ok(Rule { fault: ClientFault::KillTransaction { has_committed }, writes })
 }
 
 fn writes(words: &[String]) -> Result<Writes, String> {
@@ -118,6 +141,12 @@ impl fmt::Display for Rule {
             ClientFault::LoseRequest => write!(f, "lose-request")?,
             ClientFault::LoseReply => write!(f, "lose-reply")?,
             ClientFault::DelayReply { millis } => write!(f, "delay-reply {millis}ms")?,
+            ClientFault::KillTransaction { has_committed: false } => {
+                write!(f, "kill-transaction before-commit")?
+            }
+            ClientFault::KillTransaction { has_committed: true } => {
+                write!(f, "kill-transaction after-commit")?
+            }
         }
         match self.writes {
             Writes::Next(count) => write!(f, " next {count}"),
@@ -145,6 +174,7 @@ mod tests {
             ("LOSE-REPLY Next", "lose-reply next 1"),
             ("lose-request 0.5 % seed=9", "lose-request 0.5% seed=9"),
             ("delay-reply 1.5 s", "delay-reply 1500ms 100%"),
+            ("kill-transaction After-Commit", "kill-transaction after-commit next 1"),
             ("delay-reply 200 next 3", "delay-reply 200ms next 3"),
         ] {
             assert_eq!(parse(line).unwrap().unwrap().to_string(), canonical);
@@ -174,7 +204,7 @@ mod tests {
 
         #[test]
         fn any_line_is_refused_or_round_trips(
-            verb in "lose-reply|lose-request|delay-reply( [0-9]{1,5}(us|ms|s)?)?",
+            verb in "lose-reply|lose-request|kill-transaction( before-commit| after-commit)?|delay-reply( [0-9]{1,5}(us|ms|s)?)?",
             rest in "( (next|off|%|[0-9]{1,11}|[0-9]{1,2}(\\.[0-9])?%( seed=[0-9]{1,21})?|\\PC{1,3})){0,3}",
         ) {
             match parse(&format!("{verb}{rest}")).unwrap() {
