@@ -37,4 +37,5 @@ pub(crate) mod soak;
 pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod top;
+pub(crate) mod transaction;
 pub(crate) mod watch;

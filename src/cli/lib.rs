@@ -46,7 +46,7 @@ use starling_transport::pem::holds_private_key;
 use self::commands::{
     access, backup, bench, cert, clusters, completions, delete, expire, explain, export, gateway, get,
     import, increment, init, invite, lab, lease, list, login, logout, man_pages, map, members, node, put,
-    restore, ring, service, set, shell, sim, soak, status, token, top, watch,
+    restore, ring, service, set, shell, sim, soak, status, token, top, transaction, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -92,6 +92,7 @@ enum Command {
     Increment(increment::IncrementArgs),
     Expire(expire::ExpireArgs),
     Map(map::MapArgs),
+    Transaction(transaction::TransactionArgs),
     Lease(lease::LeaseArgs),
     List(list::ListArgs),
     Watch(watch::WatchArgs),
@@ -199,6 +200,7 @@ impl Command {
             Command::Delete(args) => args.run(),
             Command::Increment(args) => args.run(),
             Command::Expire(args) => args.run(),
+            Command::Transaction(args) => args.run(),
             Command::Map(args) => args.run(),
             Command::Lease(args) => args.run(),
             Command::LeaseWatchdog(args) => lease::run_watchdog(&args),

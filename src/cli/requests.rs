@@ -8,3 +8,4 @@ pub(crate) mod key_list;
 mod lock;
 pub(crate) mod oneshot;
 pub(crate) mod session;
+pub(crate) mod transaction;

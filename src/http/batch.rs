@@ -1,11 +1,12 @@
 //! `POST /v1/batch`. Each operation becomes an ordinary request, so it is authorised and answered like one.
 
+mod consistent;
 mod parts;
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::{StreamExt, future, stream};
@@ -14,11 +15,12 @@ use serde_json::Value;
 use starling_client::{Client, Code, Problem};
 
 use self::parts::{Part, parse};
-use super::access::Peer;
+use super::access::{Caller, Peer};
 use super::budget::{BUDGET, Room, stalled};
 use super::error::HttpError;
 use super::limits::{BATCH_TIME_MAX, BULK_BYTES_MAX, BULK_CONCURRENCY, HEAD_BYTES_MAX};
 use super::message::{Body, JSON, Request, Response, response};
+use super::query::Query;
 use super::results::Results;
 use super::{Gateway, routes};
 
@@ -27,20 +29,20 @@ pub(super) fn run<'a>(
     gateway: &'a Arc<Gateway>,
     peer: &'a Arc<Peer>,
     request: &'a mut Request,
+    query: &'a Query,
     room: &'a Room,
 ) -> Pin<Box<dyn Future<Output = Result<Response, HttpError>> + Send + 'a>> {
     Box::pin(async move {
-        let mut ends_at = Instant::now() + BATCH_TIME_MAX;
-        // A large body needs room, and so the batch cannot wait later. It takes room for its results too.
-        let announced = request.content_length()?.unwrap_or(BULK_BYTES_MAX);
-        if (HEAD_BYTES_MAX..=BULK_BYTES_MAX).contains(&announced) {
-            room.wait_within(BATCH_TIME_MAX, announced + BULK_BYTES_MAX).await?;
-        }
-        let upload_started = Instant::now();
-        let body = read_body(request).await?;
+        let started = Instant::now();
+        let (body, upload_time) = read_body_in_room(request, room).await?;
         let parts = parse(&body, request)?;
         drop(body);
-        ends_at += upload_started.elapsed();
+        if query.flag("consistent")? {
+            return Ok(respond(
+                &consistent::read(gateway, &Caller::of(peer, request, query)?, &parts, room).await?,
+            ));
+        }
+        let ends_at = started + BATCH_TIME_MAX + upload_time;
         let base = if request.body_bytes < HEAD_BYTES_MAX { 0 } else { request.body_bytes };
         if base == 0 {
             room.hold(0);
@@ -62,9 +64,30 @@ pub(super) fn run<'a>(
         room.hold(base + done.iter().map(|(_, result)| result.len()).sum::<usize>());
         done.extend(execution.run_all(&client, &writes, false).await.into_iter().flatten());
         done.sort_unstable_by_key(|(index, _)| *index);
-        let results = Vec::from_iter(done.into_iter().map(|(_, result)| result)).join(",");
-        Ok(response(StatusCode::OK, JSON, ["{\"results\":[", &results, "]}\n"].concat()))
+        Ok(respond(&Vec::from_iter(done.into_iter().map(|(_, result)| result))))
     })
+}
+
+fn respond(results: &[String]) -> Response {
+    response(StatusCode::OK, JSON, ["{\"results\":[", &results.join(","), "]}\n"].concat())
+}
+
+/// Returns the body, and how long its upload has taken.
+pub(super) async fn read_body_in_room(
+    request: &mut Request,
+    room: &Room,
+) -> Result<(Bytes, Duration), HttpError> {
+    // A large body needs room, and so the request cannot wait later. It takes room for its results too.
+    let announced = request.content_length()?.unwrap_or(BULK_BYTES_MAX);
+    if (HEAD_BYTES_MAX..=BULK_BYTES_MAX).contains(&announced) {
+        room.wait_within(BATCH_TIME_MAX, announced + BULK_BYTES_MAX).await?;
+    }
+    let started = Instant::now();
+    Ok((read_body(request).await?, started.elapsed()))
+}
+
+pub(super) fn without_bom(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
 }
 
 /// One attempt to run a batch.

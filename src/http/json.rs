@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use starling_client::{Name, Problem, Reading, Status, WatchEvent};
+use starling_client::{Concluded, Effect, Found, Name, Problem, Reading, Status, WatchEvent, WriteError};
+use starling_core::clauses::Clauses;
 
 use crate::text::map::FieldJson;
 use crate::text::{self, Text};
@@ -59,6 +60,70 @@ impl ReadingJson {
 /// When the newest value expires, in milliseconds since the Unix epoch. A map's fields have their own times.
 pub fn expires_at_ms(reading: &Reading) -> Option<u64> {
     text::unix_millis(reading.expires().filter(|_| !reading.is_map())?)
+}
+
+/// The result of a transaction.
+#[derive(Default, Serialize)]
+pub struct TransactedJson {
+    outcome: &'static str,
+    /// One for each action. A repetition has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    results: Option<Vec<EffectJson>>,
+    /// The keys of all conditions, if one has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compared: Option<Vec<EffectJson>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ErrorJson>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum EffectJson {
+    Written { key: Text },
+    Found { key: Text, values: Vec<Text>, version: Option<String> },
+    Number { key: Text, value: i64 },
+    Exists { key: Text, exists: bool },
+}
+
+impl TransactedJson {
+    /// `name` turns a stored key into the one in `clauses`.
+    pub fn of(
+        clauses: &Clauses,
+        result: &Result<Concluded, WriteError>,
+        name: impl Fn(&[u8]) -> &[u8],
+        base64: bool,
+    ) -> TransactedJson {
+        let found = |key, Found { values, version }: &Found| EffectJson::Found {
+            key,
+            values: values.iter().map(|value| Text::of(value, base64)).collect(),
+            version: version.map(|version| version.to_string()),
+        };
+        let effect = |key, effect: &Effect| match *effect {
+            Effect::Written => EffectJson::Written { key },
+            Effect::Found(ref state) => found(key, state),
+            Effect::Number(value) => EffectJson::Number { key, value },
+            Effect::Exists(exists) => EffectJson::Exists { key, exists },
+        };
+        let ended = |outcome, error| TransactedJson { outcome, error, ..TransactedJson::default() };
+        match result {
+            Ok(Concluded::Done(effects)) => {
+                let results = clauses
+                    .actions
+                    .iter()
+                    .zip(effects)
+                    .map(|((key, _), done)| effect(Text::of(key, base64), done));
+                TransactedJson { results: Some(results.collect()), ..ended("committed", None) }
+            }
+            Ok(Concluded::Repeated) => ended("committed", None),
+            Ok(Concluded::NotDone(states)) => {
+                let compared = states.iter().map(|(key, state)| found(Text::of(name(key), base64), state));
+                let error = ErrorJson { code: "condition_failed", message: "a condition failed".to_owned() };
+                TransactedJson { compared: Some(compared.collect()), ..ended("not_done", Some(error)) }
+            }
+            Err(WriteError::NotApplied { problem }) => ended("not_applied", Some(problem.into())),
+            Err(WriteError::Unknown(unknown)) => ended("unknown", Some((&unknown.problem).into())),
+        }
+    }
 }
 
 /// A watch event.

@@ -13,13 +13,15 @@ use hyper::StatusCode;
 use serde::Serialize;
 use starling_client::{
     Client, Code, Condition, Context, ContextToken, Decided, Found, Get, Level, NodeId, OperationId, Put,
-    Reading, Reason, Receipt, WriteError,
+    Reading, Reason, Receipt, When, WriteError,
 };
+use starling_core::clauses::Clauses;
 use starling_core::wire::client::Mutation;
 
 use super::deadline::Deadline;
 use super::error::HttpError;
 use super::message::{Request, Response, TEXT, json, response, set_header};
+use super::namespace::Namespace;
 use super::query::Query;
 use super::{Gateway, not_ready};
 use crate::json::expires_at_ms;
@@ -155,11 +157,15 @@ impl KeyRequest<'_> {
     /// Returns the same JSON shape whether the key has zero, one or several values.
     pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
         let reading = self.reading(self.read()).await?;
-        let mut entry = serde_json::json!(self.gateway.namespace.reading_json(&reading));
-        // Never return null here. A client that passed a null context on to a write would omit the header,
-        // and the write would then replace values that the client has not read.
-        entry["context"] = context_text(reading.context()).into();
-        Ok(with_metadata(json(StatusCode::OK, &entry), &reading))
+        Ok(with_metadata(json(StatusCode::OK, &entry_json(&self.gateway.namespace, &reading)), &reading))
+    }
+
+    /// A transaction with this request's time limits and `Idempotency-Key`. The default deadline grows with the keys.
+    pub(super) fn transaction(self, clauses: Clauses) -> When {
+        let when = self.client.with_clauses(clauses).wait_for_owners(self.wait_for_owners());
+        let has_deadline = self.query.bytes("deadline").is_some();
+        let when = if has_deadline { when.deadline(self.deadline.restart().left()) } else { when };
+        if let Some(operation) = self.operation { when.idempotency_key(operation) } else { when }
     }
 
     pub(super) async fn put(self, request: &mut Request, bytes_max: usize) -> Result<Response, HttpError> {
@@ -313,6 +319,14 @@ fn context_text(context: &Context) -> String {
     context.token().map_or(NO_CONTEXT.to_owned(), text::context_text)
 }
 
+pub(super) fn entry_json(namespace: &Namespace, reading: &Reading) -> serde_json::Value {
+    let mut entry = serde_json::json!(namespace.reading_json(reading));
+    // Never return null here. A client that passed a null context on to a write would omit the header,
+    // and the write would then replace values that the client has not read.
+    entry["context"] = context_text(reading.context()).into();
+    entry
+}
+
 fn with_metadata(mut response: Response, reading: &Reading) -> Response {
     set_header(&mut response, "etag", reading.version().map(entity_tag));
     set_header(&mut response, CONTEXT_HEADER, Some(context_text(reading.context())));
@@ -327,7 +341,7 @@ fn not_found() -> HttpError {
 
 /// Maps `BadRequest` from a conditional write to 409. We have already validated the request, so the node must
 /// be objecting to the key's state: for example, it is a counter or has concurrent values.
-fn conflict_if_bad(error: WriteError) -> HttpError {
+pub(super) fn conflict_if_bad(error: WriteError) -> HttpError {
     match error {
         WriteError::NotApplied { problem }
             if problem.code == Code::BadRequest && !problem.is(&Reason::ReusedIdempotencyKey) =>

@@ -32,6 +32,7 @@ mod results;
 mod routes;
 mod sidecar;
 pub mod tokens;
+mod transaction;
 mod watch;
 mod write_timeout;
 

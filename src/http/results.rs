@@ -30,6 +30,15 @@ impl Results<'_> {
         }
     }
 
+    /// The error of a consistent read, which cannot be continued in another request.
+    pub(super) fn too_large_for_one_instant() -> HttpError {
+        let message = format!(
+            "the results of a consistent read may have at most {} MiB: read fewer keys",
+            BULK_BYTES_MAX >> 20
+        );
+        HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, "results_too_large", message)
+    }
+
     /// Fails once a result has been refused, after which no more operations should start.
     pub(super) fn check(&self) -> Result<(), HttpError> {
         let message = "the earlier results have filled the response: send this operation in another batch";

@@ -15,7 +15,7 @@ use super::error::HttpError;
 use super::keys::KeyRequest;
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
-use super::{Gateway, batch, faults, idempotency, monitoring, watch};
+use super::{Gateway, batch, faults, idempotency, monitoring, transaction, watch};
 
 const OPENAPI: &str = include_str!("openapi.json");
 
@@ -41,6 +41,7 @@ enum Action {
     RenewLease,
     ReleaseLease,
     Batch,
+    Transaction,
     List,
     DeletePrefix,
     Watch,
@@ -106,7 +107,8 @@ const ROUTES: &[Route] = {
         route(Action::AcquireLease, "POST", "/v1/lease", WRITER, &["key", "ttl", "holder"]),
         route(Action::RenewLease, "PUT", "/v1/lease", WRITER, &["key", "id"]),
         route(Action::ReleaseLease, "DELETE", "/v1/lease", WRITER, &["key", "id"]),
-        route(Action::Batch, "POST", "/v1/batch", READER, &[]),
+        route(Action::Batch, "POST", "/v1/batch", READER, &["consistent"]),
+        route(Action::Transaction, "POST", "/v1/transaction", WRITER, &["deadline"]),
         route(Action::Get, "GET", "/v1/keys/{key}", READER, &["json", "latest", "r", "atomic", "deadline"]),
         route(Action::Put, "PUT", "/v1/keys/{key}", WRITER, &["ttl", "blind", "w", "sloppy", "deadline"]),
         route(Action::Delete, "DELETE", "/v1/keys/{key}", WRITER, &["w", "sloppy", "deadline"]),
@@ -122,7 +124,7 @@ const ROUTES: &[Route] = {
             "GET",
             "/v1/keys",
             READER,
-            &["prefix", "from", "to", "after", "reverse", "limit", "values", "r", "deadline"],
+            &["prefix", "from", "to", "after", "reverse", "limit", "values", "consistent", "r", "deadline"],
         ),
         route(
             Action::DeletePrefix,
@@ -306,7 +308,10 @@ async fn execute<'a>(
         Action::AcquireLease => keys.await?.acquire_lease().await,
         Action::RenewLease => keys.await?.renew_lease().await,
         Action::ReleaseLease => keys.await?.release_lease().await,
-        Action::Batch => batch::run(gateway, peer, request, room).await,
+        Action::Batch => batch::run(gateway, peer, request, query, room).await,
+        Action::Transaction => {
+            transaction::run(gateway, Caller::of(peer, request, query)?, keys.await?, request, room).await
+        }
         Action::List => keys.await?.list(room).await,
         Action::DeletePrefix => keys.await?.delete_prefix(request).await,
         Action::Watch => {

@@ -25,6 +25,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("limit=N", "list at most N keys"),
     ("values", "show the values too"),
     ("count", "show only the number of keys"),
+    ("consistent", "list up to 10,000 keys as they were at one instant"),
     ("via=NAME", "send the request to this node, to see the cluster as it does"),
     ("as NAME", "name the client, whose writes replace what it has seen"),
     ("deadline=2s", "give up after this long"),

@@ -6,6 +6,7 @@
 pub mod help;
 pub mod map;
 pub mod request;
+pub mod transaction;
 pub mod value_file;
 pub mod verbs;
 pub mod words;

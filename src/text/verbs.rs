@@ -128,10 +128,20 @@ pub const VERBS: &[Verb] = &[
         meaning: "list keys in order, 1,000 at a time",
         arguments: 0,
         shared: &["r", "reverse"],
-        prompt_only: &["from", "to", "after", "limit", "values", "count"],
+        prompt_only: &["from", "to", "after", "limit", "values", "count", "consistent"],
         scenario_only: &[],
         usage: "list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [reverse] [limit=NUMBER] [values] [count] \
-                [r=one|majority] [via=NAME] [deadline=2s]",
+                [consistent] [r=one|majority] [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "transaction",
+        meaning: "run the actions at one instant, if all conditions hold",
+        arguments: 0,
+        shared: &[],
+        prompt_only: &[],
+        scenario_only: &[],
+        usage: "transaction [if-absent KEY] [if-value KEY VALUE] [if-version KEY NUMBER] [get KEY] [set KEY VALUE] \
+                [delete KEY] [increment KEY NUMBER] [expire KEY 10m|never] ... [via=NAME] [deadline=2s]",
     },
 ];
 
@@ -191,6 +201,7 @@ pub fn is_flag(name: &str) -> bool {
             | "strict"
             | "values"
             | "count"
+            | "consistent"
             | "reverse"
             | "if-absent"
             | "blind"

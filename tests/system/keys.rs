@@ -1,4 +1,4 @@
-//! `set`, counters, maps, TTLs, leases, listings and conditional writes on real nodes.
+//! `set`, counters, maps, TTLs, leases, listings, conditional writes and transactions on real nodes.
 
 mod atomic;
 mod counters;
@@ -10,3 +10,4 @@ mod pins;
 mod refusals;
 mod registers;
 mod set;
+mod transactions;

@@ -32,6 +32,7 @@ escaped.
 Examples:
   starling get user:1 --lab ./lab
   starling get user:1 user:2 user:3 --json --lab ./lab
+  starling get alice bob --consistent --lab ./lab
   starling get photo:1 --file photo.jpg --lab ./lab
 
   # Read through n4, even if it cannot reach a majority
@@ -52,6 +53,9 @@ pub(crate) struct GetArgs {
     /// Whether a majority of replicas must have the result before it is returned [default: unless --r is below a majority]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     atomic: Option<bool>,
+    /// Read all keys as they were at one instant
+    #[arg(long, conflicts_with_all = ["r", "atomic"])]
+    consistent: bool,
     /// If there are several values, print only the one with the newest timestamp
     #[arg(long)]
     latest: bool,
@@ -66,7 +70,8 @@ pub(crate) struct GetArgs {
 
 impl GetArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let options = Options { r: self.r, atomic: self.atomic, latest: self.latest, ..Options::default() };
+        let GetArgs { r, atomic, consistent, latest, .. } = self;
+        let options = Options { r, atomic, consistent, latest, ..Options::default() };
         if let Some(file) = &self.file {
             return oneshot::save(&self.connection, self.shown, &self.name, &options, file);
         }

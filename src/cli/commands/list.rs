@@ -20,12 +20,13 @@ const PAGE_KEYS: usize = 1_000;
 #[command(after_help = "\
 Prints keys to stdout, one per line, in byte order. Every key that exists for the whole listing appears \
 exactly once, even while nodes fail, join or leave. With --json, prints one object per page of up to 1,000 \
-keys.
+keys. A consistent listing is one page.
 
 Examples:
   starling list --lab ./lab
   starling list --from 2026-01 --to 2026-02 --values --lab ./lab
   starling list user: --count --lab ./lab
+  starling list account: --values --consistent --lab ./lab
   starling list order: --reverse --limit 10 --lab ./lab
 
   # One page of keys, then the next
@@ -53,6 +54,9 @@ pub(crate) struct ListArgs {
     /// Maximum number of keys to list
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
+    /// List up to 10,000 keys as they were at one instant
+    #[arg(long, conflicts_with_all = ["r", "limit"])]
+    consistent: bool,
     /// Print the values too
     #[arg(long)]
     values: bool,
@@ -79,6 +83,7 @@ impl ListArgs {
                 reverse: self.reverse,
                 r: self.r,
                 values: self.values,
+                consistent: self.consistent,
                 ..Options::default()
             },
         }

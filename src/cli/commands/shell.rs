@@ -35,6 +35,7 @@ or JSON objects:
   {{\"op\":\"increment\",\"key\":\"k\",\"value\":5}}
   {{\"op\":\"map put\",\"key\":\"k\",\"field\":\"f\",\"value\":\"v\"}}
   {{\"op\":\"list\",\"prefix\":\"user:\"}}
+  {{\"op\":\"transaction\",\"then\":[{{\"op\":\"delete\",\"key\":\"k\"}}]}}
 
 set replaces the current value; put without a context or condition adds a sibling. \
 Every operation also accepts via=NAME and deadline=2s. LEVEL is one, majority, all or a number. \
@@ -51,8 +52,20 @@ pub(crate) struct ShellArgs {
     connection: ConnectionArgs,
 }
 
-const WORDS: &[&str] =
-    &["set", "put", "get", "delete", "increment", "expire", "map", "explain", "list", "help", "exit"];
+const WORDS: &[&str] = &[
+    "set",
+    "put",
+    "get",
+    "delete",
+    "increment",
+    "expire",
+    "map",
+    "transaction",
+    "explain",
+    "list",
+    "help",
+    "exit",
+];
 
 const PROMPT: PromptText =
     PromptText { prompt: "starling>", how_to_leave: "to quit, press Ctrl-C again or Ctrl-D, or type exit" };
@@ -70,7 +83,9 @@ const OPERATIONS: &str = "  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] 
   map remove KEY FIELD [context=C] [w=LEVEL] [sloppy|strict]
   map get KEY [r=LEVEL] [atomic]
   explain KEY
-  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]";
+  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
+  list [PREFIX] consistent [from=KEY] [to=KEY] [values] [count]
+  transaction if-absent KEY if-value KEY OLD set KEY VALUE delete KEY ...";
 
 /// The text that `help` prints below the operations.
 const NOTES: &str = "\

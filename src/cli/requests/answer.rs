@@ -5,7 +5,7 @@
 use std::time::SystemTime;
 
 use serde::Serialize;
-use starling_client::WriteError;
+use starling_client::{Concluded, WriteError};
 use starling_core::causality::{ContextToken, Record};
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
@@ -19,6 +19,7 @@ use super::atomic::Update;
 use super::gc_status::{self, GcStatusJson};
 use super::key_list::{self, KeyList};
 use super::lock::{self, LockJson};
+use super::transaction::Transacted;
 use crate::output::node_names::NodeNames;
 use crate::output::{OutputOptions, duration_text};
 
@@ -31,6 +32,7 @@ pub(crate) enum Answer {
     Read(ReadAnswer),
     Explained(Result<Explanation, Problem>),
     Listed(Result<KeyList, Problem>),
+    Transacted(Transacted),
 }
 
 #[derive(Serialize)]
@@ -146,6 +148,10 @@ impl Answer {
             }
             Action::Explain => Answer::Explained(Err(problem)),
             Action::List => Answer::Listed(Err(problem)),
+            Action::Transaction(ref clauses) => Answer::Transacted(Transacted {
+                clauses: clauses.clone(),
+                result: Err(WriteError::NotApplied { problem }),
+            }),
         }
     }
 
@@ -157,6 +163,9 @@ impl Answer {
             Answer::Read(read) => read.available,
             Answer::Explained(explained) => explained.is_ok(),
             Answer::Listed(listed) => listed.is_ok(),
+            Answer::Transacted(transacted) => {
+                matches!(transacted.result, Ok(Concluded::Done(_) | Concluded::Repeated))
+            }
         }
     }
 
@@ -166,7 +175,7 @@ impl Answer {
             Answer::Written(Written { context, .. }) | Answer::Read(ReadAnswer { context, .. }) => {
                 context.clone().filter(|_| self.is_success())
             }
-            Answer::Updated(_) | Answer::Explained(_) | Answer::Listed(_) => None,
+            Answer::Updated(_) | Answer::Explained(_) | Answer::Listed(_) | Answer::Transacted(_) => None,
         }
     }
 
@@ -238,6 +247,7 @@ impl Answer {
             }),
             Answer::Explained(explained) => to_line(&explained_json(explained, op, key, names, base64)),
             Answer::Listed(listed) => key_list::json(listed, operation, base64),
+            Answer::Transacted(transacted) => transacted.json(op, base64),
         }
     }
 
@@ -288,6 +298,7 @@ impl Answer {
             Answer::Explained(Err(problem)) => format!("{key}: {problem}"),
             Answer::Listed(Ok(list)) => list.text(base64),
             Answer::Listed(Err(problem)) => format!("cannot list keys: {problem}"),
+            Answer::Transacted(transacted) => transacted.text(base64),
         }
     }
 }

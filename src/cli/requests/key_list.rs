@@ -78,6 +78,15 @@ impl KeyList {
         if let Some(after) = &options.after {
             list = list.after(after);
         }
+        if options.consistent {
+            let readings = list.consistent().await.map_err(problem)?;
+            if options.count {
+                return Ok(KeyList { count: Some(readings.len() as u64), ..KeyList::default() });
+            }
+            let keys = readings.iter().map(|reading| reading.key().clone()).collect();
+            let readings = options.values.then(|| readings.into_iter().map(ReadAnswer::from).collect());
+            return Ok(KeyList { keys, readings, count: None, next: None });
+        }
         if options.count {
             let count = list.keys().try_fold(0, |count, _| Ok(count + 1)).await.map_err(problem)?;
             return Ok(KeyList { count: Some(count), ..KeyList::default() });

@@ -1,5 +1,5 @@
 //! Runs a single operation from the command line. Shared by `set`, `put`, `get`, `delete`, `increment`,
-//! `expire`, `map` and `explain`.
+//! `expire`, `map`, `transaction` and `explain`.
 
 use std::io::{IsTerminal, Write, stdout};
 use std::path::Path;
@@ -12,6 +12,7 @@ use starling_text::request::{self, Action, Operation, Options};
 use super::answer::{self, Answer};
 use super::atomic::Update;
 use super::session::Session;
+use super::transaction::Transacted;
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::node_names::NodeNames;
@@ -49,6 +50,14 @@ pub(crate) fn run_all(
 ) -> CommandResult {
     let operations =
         keys.iter().map(|key| operation(shown, key, action, options)).collect::<Result<Vec<_>, _>>()?;
+    run_operations(connection, shown, &operations)
+}
+
+pub(crate) fn run_operations(
+    connection: &ConnectionArgs,
+    shown: OutputOptions,
+    operations: &[Operation],
+) -> CommandResult {
     // With `--json`, a connection failure is reported as a JSON object like any other error.
     let mut session = match Session::connect(connection) {
         Ok(session) => session,
@@ -57,7 +66,7 @@ pub(crate) fn run_all(
                 starling_core::wire::client::Code::Connection,
                 message.clone(),
             );
-            for operation in &operations {
+            for operation in operations {
                 let answer = Answer::failed(operation, problem.clone());
                 output::line(&answer.json(operation, &NodeNames::default(), shown.base64));
             }
@@ -65,7 +74,7 @@ pub(crate) fn run_all(
         }
         Err(failure) => return Err(failure),
     };
-    let answers = session.run_all(&operations, stdout().is_terminal());
+    let answers = session.run_all(operations, stdout().is_terminal());
     for (operation, answer) in operations.iter().zip(&answers) {
         if shown.json || operations.len() > 1 && answer.is_success() {
             output::line(&answer.render(operation, session.names(), shown));
@@ -75,9 +84,11 @@ pub(crate) fn run_all(
     }
     match answers.iter().find(|answer| !answer.is_success()) {
         None => Ok(()),
-        Some(Answer::Written(Written { found: Some(_), .. }) | Answer::Updated(Update::Absent)) => {
-            Err(Failure::NotDone)
-        }
+        Some(
+            Answer::Written(Written { found: Some(_), .. })
+            | Answer::Updated(Update::Absent)
+            | Answer::Transacted(Transacted { result: Ok(_), .. }),
+        ) => Err(Failure::NotDone),
         Some(_) => Err(Failure::AlreadyReported),
     }
 }

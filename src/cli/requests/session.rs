@@ -17,6 +17,7 @@ use starling_text::request::{Action, Operation, Options};
 use super::answer::Answer;
 use super::atomic::{self, Update};
 use super::key_list::KeyList;
+use super::transaction::Transacted;
 use crate::args::connection::ConnectionArgs;
 use crate::args::connector::Connector;
 use crate::failure::Failure;
@@ -114,8 +115,11 @@ impl Session {
             }
         };
         let wait = self.wait_for_owners(&first.options, is_interactive);
-        let runs = operations.iter().map(|operation| run(&client, operation, wait));
-        let answers = block_on(client.batch(runs));
+        let answers = if first.options.consistent {
+            block_on(get_consistently(&client, operations, wait))
+        } else {
+            block_on(client.batch(operations.iter().map(|operation| run(&client, operation, wait))))
+        };
         answers.iter().for_each(|answer| self.learn_names(answer, &client));
         answers
     }
@@ -133,7 +137,9 @@ impl Session {
             Answer::Explained(Ok(explained)) => {
                 explained.replicas.iter().map(|replica| replica.node).collect()
             }
-            Answer::Updated(_) | Answer::Explained(Err(_)) | Answer::Listed(_) => Vec::new(),
+            Answer::Updated(_) | Answer::Explained(Err(_)) | Answer::Listed(_) | Answer::Transacted(_) => {
+                Vec::new()
+            }
         };
         if mentioned.iter().any(|node| !self.names.knows(*node)) {
             self.names = NodeNames::of_members(&client.members());
@@ -170,14 +176,25 @@ async fn interrupted(flag: &AtomicBool, operation: &Operation) -> Answer {
         async_std::task::sleep(INTERRUPT_POLL_INTERVAL).await;
     }
     let problem = Problem::new(Code::Timeout, "interrupted while waiting for the response");
+    let unknown = UnknownOutcome { problem: problem.clone(), dot: None, acks: Vec::new(), attempts: 1 };
+    let unknown = WriteError::Unknown(Box::new(unknown));
     match Answer::failed(operation, problem) {
         // The write was sent and may still be applied.
         Answer::Written(written) => Answer::Written(Written { outcome: Outcome::Unknown, ..written }),
-        Answer::Updated(Update::Failed(WriteError::NotApplied { problem })) => {
-            let unknown = UnknownOutcome { problem, dot: None, acks: Vec::new(), attempts: 1 };
-            Answer::Updated(Update::Failed(WriteError::Unknown(Box::new(unknown))))
+        Answer::Updated(_) => Answer::Updated(Update::Failed(unknown)),
+        Answer::Transacted(transacted) => {
+            Answer::Transacted(Transacted { result: Err(unknown), ..transacted })
         }
         other => other,
+    }
+}
+
+/// Runs gets as one consistent read.
+async fn get_consistently(client: &Client, gets: &[Operation], wait_for_owners: Duration) -> Vec<Answer> {
+    match client.get_many(gets.iter().map(|get| &get.key)).wait_for_owners(wait_for_owners).consistent().await
+    {
+        Ok(readings) => readings.into_iter().map(|reading| Answer::Read(reading.into())).collect(),
+        Err(error) => gets.iter().map(|get| Answer::failed(get, error.problem().clone())).collect(),
     }
 }
 
@@ -221,6 +238,9 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
         Action::MapRemove { field } => write(map_edit(field, None, options)).await,
         Action::Explain => Answer::Explained(client.explain(&operation.key).await.map_err(ask_problem)),
         Action::List => Answer::Listed(KeyList::read(client, operation, wait_for_owners).await),
+        Action::Transaction(clauses) => {
+            Answer::Transacted(Transacted::run(client, clauses, options.deadline, wait_for_owners).await)
+        }
     }
 }
 

@@ -49,6 +49,7 @@ enum Verb {
 /// A request, and the operations that it carries out.
 pub(super) struct Part {
     pub(super) request: hyper::Request<Option<Bytes>>,
+    pub(super) key: Bytes,
     /// The index of the first operation.
     pub(super) index: usize,
     /// The indices and amounts of later increments that were added to the first.
@@ -107,8 +108,7 @@ fn invalid(index: usize, why: &str) -> HttpError {
 }
 
 pub(super) fn parse(body: &[u8], request: &Request) -> Result<Vec<Part>, HttpError> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    let Batch { operations } = serde_json::from_slice(body).map_err(|error| {
+    let Batch { operations } = serde_json::from_slice(super::without_bom(body)).map_err(|error| {
         HttpError::bad_request(format!(r#"expected {{"operations":[..]}} as JSON in UTF-8: {error}"#))
     })?;
     if operations.len() > BATCH_OPERATIONS_MAX {
@@ -145,8 +145,9 @@ pub(super) fn parse(body: &[u8], request: &Request) -> Result<Vec<Part>, HttpErr
         parts.push((index, operation, Vec::new()));
     }
     let convert = |(index, operation, absorbed): (usize, Operation, _)| {
+        let key = operation.key.clone().into_bytes().map_err(|why| invalid(index, &why))?;
         let request = operation.into_request(authorization).map_err(|why| invalid(index, &why))?;
-        Ok(Part { request, index, absorbed })
+        Ok(Part { request, key, index, absorbed })
     };
     parts.into_iter().map(convert).collect()
 }

@@ -6,7 +6,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
-use starling_client::{DeletePrefixError, KeyPage};
+use starling_client::{DeletePrefixError, KeyPage, Level, List};
 
 use super::{Basis, KeyRequest};
 use crate::budget::Room;
@@ -50,9 +50,18 @@ impl KeyRequest<'_> {
         let end = self.query.bytes("to").map(|end| self.gateway.namespace.key(end));
         let list = if let Some(end) = end { list.to(end) } else { list };
         let list = if let Some(limit) = self.limit()? { list.limit(limit) } else { list };
-        let mut page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
-        let entries =
-            if self.query.flag("values")? { Some(self.read_values(&mut page, room).await?) } else { None };
+        let list = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+        let (page, entries) = if self.query.flag("consistent")? {
+            self.list_consistently(list, room).await?
+        } else {
+            let mut page = list.await?;
+            let entries = if self.query.flag("values")? {
+                Some(self.read_values(&mut page, room).await?)
+            } else {
+                None
+            };
+            (page, entries)
+        };
         let keys = page.keys.iter().map(|key| Text::of(self.gateway.namespace.name(key), false)).collect();
         let page = PageJson { keys, entries, next: page.next.map(|after| self.next_page(after)) };
         let response = json(StatusCode::OK, &page);
@@ -61,6 +70,35 @@ impl KeyRequest<'_> {
             room.hold(response.body().length().unwrap_or(0));
         }
         Ok(response)
+    }
+
+    /// Lists the whole range as one page, with its entries if the request asks for values.
+    async fn list_consistently(
+        &self,
+        list: List,
+        room: &Room,
+    ) -> Result<(KeyPage, Option<Vec<Box<RawValue>>>), HttpError> {
+        if self.limit()?.is_some() || self.level("r")? != Level::Majority {
+            return Err(HttpError::bad_request(
+                "a consistent listing reads its whole range from majorities: omit `limit` and `r`",
+            ));
+        }
+        let readings = list.consistent().await?;
+        let results = Results::new(room, 0, readings.len());
+        let encode = |reading| {
+            let entry =
+                to_raw_value(&self.gateway.namespace.reading_json(reading)).expect("all keys are strings");
+            match results.admit(entry.get().len() + reading.key().len(), false) {
+                Err(HttpError { room_needed: None, .. }) => Err(Results::too_large_for_one_instant()),
+                admitted => admitted.map(|()| entry),
+            }
+        };
+        let entries =
+            self.query.flag("values")?.then(|| readings.iter().map(encode).collect()).transpose()?;
+        Ok((
+            KeyPage { keys: readings.iter().map(|reading| reading.key().clone()).collect(), next: None },
+            entries,
+        ))
     }
 
     /// Reads the keys of a page. Drops those that have been deleted since, and ends the page early if the

@@ -90,6 +90,7 @@ impl Translator {
             }
             Action::MapPut { field, .. } | Action::MapRemove { field } => words.push(word(field)?),
             Action::Expire(_) => return Err("a scenario has no expire"),
+            Action::Transaction(_) => return Err("transactions are not recorded"),
             Action::Explain if via.is_none() && !matches!(result.observed, Observed::Held(_)) => {
                 return Err("in a scenario, explain uses a coordinator only with via");
             }

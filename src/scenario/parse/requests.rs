@@ -18,7 +18,12 @@ const SIZE_MAX: u64 = 16 << 20;
 
 /// The verbs of client requests.
 pub(super) fn verbs() -> impl Iterator<Item = &'static str> {
-    VERBS.iter().map(|verb| verb.name).chain(["members", "watch", "delete-prefix"])
+    // A scenario's transactions have a grammar of their own.
+    VERBS.iter().map(|verb| verb.name).filter(|name| *name != "transaction").chain([
+        "members",
+        "watch",
+        "delete-prefix",
+    ])
 }
 
 /// Parses the rest of a step whose verb is a client request.
@@ -125,6 +130,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         Action::List if is_watch => ClientOperation::Watch { prefix: key },
         Action::List => ClientOperation::List { prefix: key, r, reverse },
         Action::Explain => ClientOperation::Explain { key },
+        Action::Transaction(_) => unreachable!("`verbs` leaves it out"),
     };
     let via = via.map(|name| node(name.as_str())).transpose()?;
     Ok(ClientRequest {

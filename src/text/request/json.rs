@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::operation::{Action, Operation, Options};
 use super::parser::unknown_verb;
+use crate::transaction::ClausesJson;
 use crate::verbs::{Dialect, Verb};
 use crate::{Text, parse_number};
 
@@ -27,9 +28,20 @@ impl Operation {
         let mut object: OperationJson = serde_json::from_str(line).map_err(|error| error.to_string())?;
         let bytes =
             |value| Text::into_bytes(serde_json::from_value(value).map_err(|error| error.to_string())?);
+        let clauses = (object.op == "transaction").then(|| {
+            let fields = ["if", "then"].into_iter().filter_map(|name| object.options.remove_entry(name));
+            let clauses: ClausesJson =
+                serde_json::from_value(fields.collect()).map_err(|error| error.to_string())?;
+            clauses.into_clauses()
+        });
+        let clauses = clauses.transpose()?;
         let mut field = || bytes(object.options.remove("field").ok_or("missing field `field`")?);
         let key = match object.key {
+            Some(_) if clauses.is_some() => {
+                return Err(r#"a transaction has its keys in "if" and "then""#.to_owned());
+            }
             Some(key) => key.into_bytes()?,
+            None if let Some(clauses) = &clauses => clauses.keys().next().cloned().unwrap_or_default(),
             None if object.op == "list" || Verb::named(&object.op).is_none() => Bytes::new(),
             None => return Err("missing field `key`".to_owned()),
         };
@@ -49,7 +61,8 @@ impl Operation {
             }
             ("map remove", None) => Action::MapRemove { field: field()? },
             ("map get", None) => Action::MapGet,
-            ("get" | "delete" | "explain" | "list" | "map remove" | "map get", Some(_)) => {
+            (_, None) if let Some(clauses) = clauses => Action::Transaction(clauses),
+            ("get" | "delete" | "explain" | "list" | "map remove" | "map get" | "transaction", Some(_)) => {
                 return Err(format!("a {} takes no \"value\"", object.op));
             }
             ("get", None) => Action::Get,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{Condition, ContextToken};
+use starling_core::clauses::Clauses;
 use starling_core::ring::entry::Name;
 use starling_core::units::{self, Bare};
 use starling_core::wire::client::Level;
@@ -24,7 +25,7 @@ const TIMES_MAX: u32 = 100_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     pub action: Action,
-    /// The key, or the prefix for a list.
+    /// The key, the prefix for a list, or the first key of a transaction.
     pub key: Bytes,
     pub options: Options,
 }
@@ -52,6 +53,7 @@ pub enum Action {
     Explain,
     /// List the keys with a prefix.
     List,
+    Transaction(Clauses),
 }
 
 /// The options of an operation. Each verb accepts a subset, and the parsers reject the rest.
@@ -64,6 +66,8 @@ pub struct Options {
     /// Whether the result of a get must be on a majority of replicas before it is returned, or whether
     /// an increment is an atomic update.
     pub atomic: Option<bool>,
+    /// Whether the keys of several gets, or of a list, are read at one instant.
+    pub consistent: bool,
     /// Whether a get shows only the value with the newest timestamp.
     pub latest: bool,
     /// Whether an interactive prompt prints the context of a get that finds no siblings.
@@ -135,6 +139,12 @@ pub enum ContextSource {
 }
 
 impl Operation {
+    #[must_use]
+    pub fn transaction(clauses: Clauses, options: Options) -> Operation {
+        let key = clauses.keys().next().cloned().unwrap_or_default();
+        Operation { action: Action::Transaction(clauses), key, options }
+    }
+
     /// Whether this is an atomic update. An increment with a TTL is one, because counters cannot expire.
     #[must_use]
     pub fn is_atomic_update(&self) -> bool {
@@ -149,7 +159,8 @@ impl Operation {
             | Action::MapRemove { .. }
             | Action::MapGet
             | Action::Explain
-            | Action::List => false,
+            | Action::List
+            | Action::Transaction(_) => false,
         }
     }
 
@@ -159,6 +170,11 @@ impl Operation {
             && !matches!(self.options.r, Level::One | Level::Count(1) | Level::Majority)
         {
             return Err("the consistency level of a listing must be one or majority".to_owned());
+        }
+        if self.options.consistent && (self.options.r != Level::Majority || self.options.limit.is_some()) {
+            return Err(
+                "consistent cannot be combined with r or limit: it reads all keys from majorities".to_owned()
+            );
         }
         if self.is_atomic_update() && (self.options.w != Level::Majority || self.options.sloppy == Some(true))
         {
@@ -187,6 +203,7 @@ impl Action {
             Action::MapGet => "map get",
             Action::Explain => "explain",
             Action::List => "list",
+            Action::Transaction(_) => "transaction",
         }
     }
 }
@@ -244,6 +261,7 @@ impl Options {
             };
             match name {
                 "atomic" => self.atomic = Some(on),
+                "consistent" => self.consistent = on,
                 "latest" => self.latest = on,
                 "show-context" => self.shows_context = on,
                 "values" => self.values = on,

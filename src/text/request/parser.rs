@@ -73,6 +73,11 @@ impl<'a> Parser<'a> {
 
     fn operation(&mut self) -> Result<Operation, String> {
         let is_prompt = self.dialect != Dialect::Scenario;
+        if self.verb.name == "transaction" {
+            let clauses;
+            (clauses, self.rest) = crate::transaction::parse_words(self.rest, self.base64)?;
+            return Ok(Operation::transaction(clauses, self.options()?));
+        }
         // In a scenario, and at a prompt after `--`, the key and value are taken as they are.
         let is_literal = !is_prompt || (self.rest.len() > self.verb.arguments && self.next_is("--"));
         let key = match self.rest.first() {
@@ -104,15 +109,20 @@ impl<'a> Parser<'a> {
             "list" => Action::List,
             other => return Err(unknown_verb(other)),
         };
-        let mut options = Options::default();
-        while !self.rest.is_empty() {
-            self.option(&mut options)?;
-        }
+        let options = self.options()?;
         // A scenario may send what a correct client would not, to see how the nodes respond.
         if is_prompt {
             options.check_condition()?;
         }
         Operation { action, key, options }.check_quorum()
+    }
+
+    fn options(&mut self) -> Result<Options, String> {
+        let mut options = Options::default();
+        while !self.rest.is_empty() {
+            self.option(&mut options)?;
+        }
+        Ok(options)
     }
 
     fn value(&mut self, is_literal: bool) -> Result<Bytes, String> {
@@ -322,7 +332,7 @@ pub fn refuse_options_as_arguments(words: &[String]) -> Result<(), String> {
     };
     let (key, value) = (arguments.first(), arguments.get(1));
     let example = match (key, value) {
-        _ if *name == "list" => return Ok(()),
+        _ if verb.arguments == 0 => return Ok(()),
         (Some(key), _) if key.starts_with("--") && key != "--" => format!("{name} -- {key}"),
         (Some(key), Some(value)) if verb.arguments == 2 && key != "--" && is_option(value) => {
             format!("{name} -- {key} {value}")

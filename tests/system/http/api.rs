@@ -156,7 +156,11 @@ fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() 
                 _ => "",
             };
             let line = format!("{} {}{query}", method.to_uppercase(), path.replace("{key}", "k"));
-            let body = if path == "/v1/batch" { r#"{"operations":[]}"# } else { "" };
+            let body = match path.as_str() {
+                "/v1/batch" => r#"{"operations":[]}"#,
+                "/v1/transaction" => r#"{"then":[{"op":"delete","key":"t"}]}"#,
+                _ => "",
+            };
             let statuses = [with(None), with(Some("wrong")), reader.clone(), cluster.http(0)].map(|http| {
                 let status = http.open(&line, &[], body.as_bytes()).status();
                 assert!(operation["responses"].get(status.as_str()).is_some(), "{line}: {status}");

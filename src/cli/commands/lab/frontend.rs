@@ -158,6 +158,11 @@ fn observed(answer: &Answer) -> Observed {
         Answer::Updated(Update::Number(_) | Update::Ttl(_)) => Observed::Outcome(Outcome::Committed),
         Answer::Updated(Update::Failed(WriteError::Unknown(_))) => Observed::Outcome(Outcome::Unknown),
         Answer::Updated(_) => Observed::Outcome(Outcome::NotApplied),
+        Answer::Transacted(transacted) => Observed::Outcome(match transacted.result {
+            _ if answer.is_success() => Outcome::Committed,
+            Err(WriteError::Unknown(_)) => Outcome::Unknown,
+            _ => Outcome::NotApplied,
+        }),
         _ if !answer.is_success() => Observed::Unavailable,
         Answer::Read(read) => {
             match Vec::from_iter(read.values.iter().filter_map(|sibling| sibling.value.clone())) {
