@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use starling_client::{Role, Scope};
 
-use crate::commands::Command;
+use crate::commands::{Command, Kind};
 use crate::error::{Error, Result, excerpt};
+use crate::namespace::Namespace;
 use crate::session::Session;
 
 /// Looks up a token, and returns `None` if it is not valid. It is called for every command, so a token that
@@ -26,13 +27,18 @@ pub(crate) fn authorize(session: &Session, command: &Command, arguments: &[Bytes
     }
     let Access { role, scope, .. } = session.access()?;
     check_role(role, command)?;
-    match command.key_names(arguments).find(|name| !scope.contains(&session.gateway.namespace.prefixed(name)))
-    {
-        Some(name) => {
-            Err(Error::new("NOPERM", format!("the key '{}' is outside the token's prefixes", excerpt(name))))
-        }
-        None => Ok(()),
+    // A script's `KEYS` need not be keys. Its calls are checked one by one instead.
+    if let Kind::Script(_) = command.kind {
+        return Ok(());
     }
+    command.key_names(arguments).try_for_each(|name| check_scope(&scope, &session.gateway.namespace, name))
+}
+
+pub(crate) fn check_scope(scope: &Scope, namespace: &Namespace, name: &Bytes) -> Result<()> {
+    if scope.contains(&namespace.prefixed(name)) {
+        return Ok(());
+    }
+    Err(Error::new("NOPERM", format!("the key '{}' is outside the token's prefixes", excerpt(name))))
 }
 
 pub(crate) fn check_role(role: Role, command: &Command) -> Result<()> {

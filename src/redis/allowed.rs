@@ -1,14 +1,12 @@
 //! Commands that are refused by default, because they cannot have the effect that a Redis client expects.
 
-use std::fmt::Display;
-
 use crate::commands::Unsupported;
 use crate::error::{Error, Result};
 
 /// Which of those commands a gateway runs nevertheless.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Allowed {
-    /// A transaction, `MSET` or `RENAME` on several keys runs key by key.
+    /// A `MULTI` or `MSET` that is too large for one transaction runs as several.
     pub non_atomic: bool,
     /// A flush may delete all keys of the cluster.
     pub full_flush: bool,
@@ -18,15 +16,15 @@ impl Allowed {
     pub const NON_ATOMIC_FLAG: &str = "--allow-non-atomic";
     pub const FULL_FLUSH_FLAG: &str = "--allow-full-flush";
 
-    /// Call this for a command that spans keys, and that Redis runs atomically.
-    pub(crate) fn check_non_atomic(self, command: &str, code: &str, subject: impl Display) -> Result<()> {
+    /// Call this before a write is split, because it was refused as `too_much` for one transaction.
+    pub(crate) fn check_non_atomic(self, code: &str, too_much: &Error) -> Result<()> {
         if self.non_atomic {
             return Ok(());
         }
-        Unsupported::NonAtomic.report(command);
+        Unsupported::NonAtomic.report(if code == "EXECABORT" { "exec" } else { "mset" });
         let message = format!(
-            "{subject} cannot be atomic across keys in Starling, so nothing was changed. To run it key by key, start \
-             the gateway, lab or node with {}",
+            "{}. Split it, or let the gateway do so: start the gateway, lab or node with {}",
+            too_much.message(),
             Allowed::NON_ATOMIC_FLAG
         );
         Err(Error::new(code, message))

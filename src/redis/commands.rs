@@ -1,7 +1,7 @@
 //! The supported commands. [`table`] lists them, and the other modules implement one group each.
 //!
-//! A command on a key receives the key's entry and the arguments after the key. [`Command::find`] has already
-//! checked their number. A command that fails leaves the entry unchanged.
+//! A command on a key receives the key's entry and the arguments after the key. One that combines keys receives the
+//! [`View`] and all arguments. [`Command::find`] has already checked their number. A command that fails changes nothing.
 
 pub(crate) mod arguments;
 mod connection;
@@ -11,6 +11,7 @@ mod info;
 mod keys;
 mod lists;
 mod long_double;
+mod moves;
 mod random;
 mod server;
 mod set;
@@ -20,18 +21,17 @@ mod strings;
 mod table;
 mod unsupported;
 
-use std::slice::Chunks;
-
 use bytes::Bytes;
 use starling_client::{AtomicEntry, WallTime};
 
 pub(crate) use self::info::REDIS_VERSION;
-use self::set::Set;
+pub(crate) use self::set::Set;
 pub(crate) use self::unsupported::Unsupported;
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request, parse_integer};
 use crate::session::Session;
 use crate::value::{self, Type};
+use crate::view::View;
 
 pub(crate) struct Command {
     pub(crate) name: &'static str,
@@ -45,11 +45,18 @@ pub(crate) struct Command {
 pub(crate) enum Kind {
     /// One key, the first argument.
     Key(Action),
-    /// Several keys, each on its own. `stride` is the number of arguments per key, including the key.
+    /// The same action on several keys. `stride` is the number of arguments per key, including the key.
     EachKey {
         action: Action,
         stride: usize,
         combine: Combine,
+    },
+    /// Keys that depend on each other: every `stride`th argument, up to `count` of them.
+    Keys {
+        run: fn(&mut View, &[Bytes]) -> Result<Reply>,
+        stride: usize,
+        count: Option<usize>,
+        writes: bool,
     },
     Script(ScriptForm),
     /// Only its arguments and the time, so scripts may call it.
@@ -81,16 +88,13 @@ pub(crate) enum Action {
 /// How the replies for a command's keys become the command's reply.
 #[derive(Clone, Copy)]
 pub(crate) enum Combine {
-    /// The command is atomic across its keys in Redis, so several keys must be [allowed](crate::Allowed).
     Last,
+    /// A key of another type gives nil.
     Array,
-    /// The number of keys that replied 1.
-    Count,
-    /// The command is atomic across its keys in Redis, so here it may have only one.
-    OnlyKey,
+    Sum,
 }
 
-/// A command that cannot be split into independent actions on keys that are known in advance.
+/// A command that lists keys.
 #[derive(Clone, Copy)]
 pub(crate) enum KeyspaceCommand {
     Scan,
@@ -98,7 +102,6 @@ pub(crate) enum KeyspaceCommand {
     DbSize,
     FlushDb,
     FlushAll,
-    Rename,
 }
 
 /// A command that controls a transaction or ends the connection.
@@ -132,10 +135,11 @@ impl Command {
 
     /// Whether the command may write to the cluster. The calls of a script are checked one by one instead.
     pub(crate) fn writes(&self) -> bool {
-        use KeyspaceCommand::{FlushAll, FlushDb, Rename};
+        use KeyspaceCommand::{FlushAll, FlushDb};
         match self.kind {
             Kind::Key(action) | Kind::EachKey { action, .. } => action.writes(),
-            Kind::Keyspace(command) => matches!(command, FlushDb | FlushAll | Rename),
+            Kind::Keys { writes, .. } => writes,
+            Kind::Keyspace(command) => matches!(command, FlushDb | FlushAll),
             Kind::Control(control) => matches!(control, Control::Watch),
             Kind::Script { .. } | Kind::Stateless(_) | Kind::Local(_) => false,
         }
@@ -149,11 +153,35 @@ impl Command {
         let (skipped, stride, count) = match self.kind {
             Kind::Key(_) => (0, 1, 1),
             Kind::EachKey { stride, .. } => (0, stride, usize::MAX),
-            Kind::Keyspace(KeyspaceCommand::Rename) | Kind::Control(Control::Watch) => (0, 1, usize::MAX),
+            Kind::Keys { stride, count, .. } => (0, stride, count.unwrap_or(usize::MAX)),
+            Kind::Control(Control::Watch) => (0, 1, usize::MAX),
             Kind::Script { .. } => (2, 1, parse_integer(&arguments[1]).unwrap_or(0).max(0) as usize),
             Kind::Stateless(_) | Kind::Local(_) | Kind::Keyspace(_) | Kind::Control(_) => (0, 1, 0),
         };
         arguments.iter().skip(skipped).step_by(stride).take(count)
+    }
+
+    /// Runs a command that needs nothing but keys and the time.
+    pub(crate) fn apply(&self, view: &mut View, arguments: &[Bytes]) -> Result<Reply> {
+        match self.kind {
+            Kind::Key(action) => action.apply(view, arguments),
+            Kind::EachKey { action, stride, combine } => {
+                let groups = arguments::groups(arguments, stride, self.name)?;
+                combine.apply(groups.map(|group| action.apply(view, group)))
+            }
+            Kind::Keys { run, .. } => run(view, arguments),
+            Kind::Stateless(run) => run(view.now(), arguments),
+            // After `ERR`, phpredis only returns false, and caches then serve the keys that the script should have deleted.
+            Kind::Keyspace(_) => Err(self.refuse_in_script(Unsupported::ScriptKeys, "UNSUPPORTED")),
+            Kind::Script(_) | Kind::Local(_) | Kind::Control(_) => {
+                Err(self.refuse_in_script(Unsupported::Other, "ERR"))
+            }
+        }
+    }
+
+    fn refuse_in_script(&self, feature: Unsupported, code: &str) -> Error {
+        feature.report(self.name);
+        Error::new(code, format!("the '{}' command is not allowed in a script", self.name))
     }
 }
 
@@ -175,7 +203,7 @@ impl Action {
     }
 
     /// Whether this is a blind write: it neither depends on the key's old value nor returns it.
-    pub(crate) fn is_blind(self, arguments: &[Bytes], now: WallTime) -> bool {
+    fn is_blind(self, arguments: &[Bytes], now: WallTime) -> bool {
         match self {
             Action::Read(_) | Action::Write(_) => false,
             Action::Delete(_) => true,
@@ -183,39 +211,31 @@ impl Action {
         }
     }
 
-    pub(crate) fn apply(self, entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
+    /// The first argument is the key's name.
+    fn apply(self, view: &mut View, arguments: &[Bytes]) -> Result<Reply> {
+        let (name, arguments, now) = (&arguments[0], &arguments[1..], view.now());
+        let entry = view.open(name, || self.is_blind(arguments, now))?;
         match self {
             Action::Read(read) => read(entry, arguments),
             Action::Write(write) | Action::Delete(write) => write(entry, arguments),
-            Action::Set(parse) => parse(arguments, entry.now())?.apply(entry),
+            Action::Set(parse) => parse(arguments, now)?.apply(entry),
         }
     }
 }
 
 impl Combine {
-    /// Splits a command's arguments into one group per key.
-    pub(crate) fn split<'a>(
-        self,
-        arguments: &'a [Bytes],
-        stride: usize,
-        command: &str,
-    ) -> Result<Chunks<'a, Bytes>> {
-        let groups = arguments::groups(arguments, stride, command)?;
-        if matches!(self, Combine::OnlyKey) && groups.len() > 1 {
-            return Err(
-                Unsupported::SeveralKeys.across_keys(command, format!("'{command}' can use only one key"))
-            );
+    /// Fails at the first key that fails.
+    pub(crate) fn apply(self, mut results: impl Iterator<Item = Result<Reply>>) -> Result<Reply> {
+        let or_nil = |error| {
+            if [Error::WRONG_TYPE, Error::IS_A_MAP].contains(&error) { Ok(Reply::Null) } else { Err(error) }
+        };
+        let number = |reply| if let Reply::Integer(number) = reply { number } else { 0 };
+        match self {
+            Combine::Last => results.try_fold(Reply::Null, |_, result| result),
+            Combine::Array => {
+                results.map(|result| result.or_else(or_nil)).collect::<Result<_>>().map(Reply::Array)
+            }
+            Combine::Sum => results.map(|result| result.map(number)).sum::<Result<_>>().map(Reply::Integer),
         }
-        Ok(groups)
-    }
-
-    /// Fails if any of the keys failed.
-    pub(crate) fn apply(self, replies: impl Iterator<Item = Result<Reply>>) -> Result<Reply> {
-        let mut replies = replies.collect::<Result<Vec<_>>>()?;
-        Ok(match self {
-            Combine::Last | Combine::OnlyKey => replies.pop().unwrap_or(Reply::Null),
-            Combine::Array => Reply::Array(replies),
-            Combine::Count => replies.iter().filter(|reply| **reply == Reply::Integer(1)).count().into(),
-        })
     }
 }

@@ -7,6 +7,7 @@
 //! ```
 
 mod backlog;
+mod batch;
 mod buffered;
 mod inbox;
 mod key_order;
@@ -18,13 +19,13 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
 
 use async_std::io::timeout;
 use futures_lite::future::{self, Boxed};
 use starling_transport::admission::Slot;
 use starling_transport::latch::Latch;
 
+pub(crate) use self::batch::Batching;
 use self::buffered::Buffered;
 use self::inbox::{Inbox, Refusal, Started};
 use self::pipeline::Pipeline;
@@ -42,8 +43,6 @@ use crate::plan::Work;
 use crate::resp::{Reply, Request};
 use crate::session::Session;
 
-const BACKLOG_WARNING_AFTER: Duration = Duration::from_secs(1);
-
 pub(crate) struct Connection {
     gateway: Arc<Gateway>,
     socket: BufferedSocket,
@@ -51,8 +50,6 @@ pub(crate) struct Connection {
     pipeline: Pipeline,
     dispatcher: Dispatcher,
     unsent: Buffered,
-    /// Since when requests have been waiting without a break.
-    backlog_since: Option<Instant>,
     /// Set when the gateway stops.
     stopping: Latch,
     /// Waits for `stopping`. It is kept between waits, because all connections share that latch's list of waiters.
@@ -65,10 +62,9 @@ impl Connection {
         Connection {
             socket: BufferedSocket::new(stream),
             inbox: Inbox::new(&gateway),
-            pipeline: Pipeline::default(),
+            pipeline: Pipeline::new(gateway.pipelines),
             dispatcher: Dispatcher::new(session),
             unsent: Buffered::new(&gateway.unsent_bytes),
-            backlog_since: None,
             stopping: stopping.clone(),
             stopped: Box::pin(async move { stopping.wait().await }),
             gateway,
@@ -141,7 +137,6 @@ impl Connection {
         } else if self.wants_input() && self.socket.try_read()? {
             self.fill_pipeline();
         }
-        self.watch_backlog();
         Ok(())
     }
 
@@ -163,18 +158,17 @@ impl Connection {
         let is_anonymous = self.dispatcher.session.is_anonymous();
         self.count_input();
         while let Some(request) = self.inbox.take_request(&mut self.socket, is_anonymous) {
-            let command = self.dispatcher.command_on_keys(&request);
-            let names = |command: &Command| command.key_names(&request.arguments).cloned().collect();
-            match command.map(|command| (command, names(command))) {
-                Some((command, names)) if self.pipeline.admits(self.gateway.pipelines, &names) => {
-                    let timing = Timing::start(Some(command), request.size());
-                    let work = Work::of(&mut self.dispatcher.session, command, request.arguments);
-                    self.pipeline.push(work, names, timing.request_bytes, timing);
-                }
-                _ => {
-                    self.inbox.put_back(request);
-                    break;
-                }
+            let Some(command) =
+                self.dispatcher.command_on_keys(&request).filter(|_| self.pipeline.has_room())
+            else {
+                self.inbox.put_back(request);
+                break;
+            };
+            let names = self.pipeline.names(command.key_names(&request.arguments));
+            let timing = Timing::start(Some(command), request.size());
+            match Work::of(&mut self.dispatcher.session, command, request.arguments) {
+                Work::Step(step) => self.pipeline.push(step, names, timing),
+                Work::Done(result) => self.pipeline.push_reply(result.into(), timing),
             }
         }
         self.count_input();
@@ -210,23 +204,6 @@ impl Connection {
     /// Whether the client has sent more than the command that is running.
     fn is_pipelining(&self) -> bool {
         self.pipeline.has_several() || !self.inbox.is_empty() || self.socket.has_partial_request()
-    }
-
-    fn watch_backlog(&mut self) {
-        if self.backlog_since.is_some_and(|since| since.elapsed() > BACKLOG_WARNING_AFTER) {
-            self.gateway.backlog_warning.call_once(|| {
-                tracing::warn!(
-                    "a Redis connection has had a backlog for over a second, because its commands run one \
-                     at a time; --pipelines concurrent runs those on different keys in parallel"
-                );
-            });
-        }
-        let is_waiting =
-            self.inbox.has_next_request() && (self.backlog_since.is_some() || !self.pipeline.is_empty());
-        // A client that does not read its replies has caused its own backlog.
-        let has_backlog =
-            is_waiting && self.gateway.pipelines == Pipelines::Ordered && !self.socket.has_output();
-        self.backlog_since = has_backlog.then(|| self.backlog_since.unwrap_or_else(Instant::now));
     }
 
     async fn start_commands(&mut self, has_replied: bool) -> io::Result<()> {

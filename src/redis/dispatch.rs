@@ -54,8 +54,10 @@ impl Dispatcher {
             return None;
         }
         self.permitted(request).filter(|command| {
-            matches!(command.kind, Kind::Key(_) | Kind::EachKey { .. } | Kind::Script { .. })
-                && command.key_names(&request.arguments).next().is_some()
+            matches!(
+                command.kind,
+                Kind::Key(_) | Kind::EachKey { .. } | Kind::Keys { .. } | Kind::Script { .. }
+            ) && command.key_names(&request.arguments).next().is_some()
         })
     }
 
@@ -98,7 +100,7 @@ impl Dispatcher {
 
     /// The size of the input that is kept from earlier requests.
     pub(crate) fn retained_bytes(&self) -> usize {
-        self.transaction.queued_bytes() + self.session.name.as_ref().map_or(0, Bytes::len)
+        self.transaction.retained_bytes() + self.session.name.as_ref().map_or(0, Bytes::len)
     }
 
     fn active_faults(&self) -> Option<&dyn FaultInjector> {
@@ -114,7 +116,8 @@ impl Dispatcher {
     fn check(&self, command: &Command, arguments: &[Bytes]) -> Result<()> {
         access::authorize(&self.session, command, arguments)?;
         if self.session.needs_select
-            && (matches!(command.kind, Kind::Keyspace(_)) || command.key_names(arguments).next().is_some())
+            && (matches!(command.kind, Kind::Keyspace(_) | Kind::Script(_))
+                || command.key_names(arguments).next().is_some())
         {
             return Err(Error::fixed(
                 "ERR an earlier SELECT was dropped, so this command did not run; send SELECT again, or reconnect",

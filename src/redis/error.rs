@@ -11,6 +11,9 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 /// The code of a temporary failure without effect. Redis has no such code, so no client retries it by itself.
 const NOT_APPLIED: &str = "NOTAPPLIED";
 
+/// The start of the error for a request that is beyond the limits of a transaction.
+const TOO_MUCH: &str = "ERR too large to be atomic, so nothing was changed:";
+
 /// The text of an error reply, starting with its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Error(pub(crate) Cow<'static, str>);
@@ -45,9 +48,19 @@ impl Error {
         Error::generic(format!("wrong number of arguments for '{command}' command"))
     }
 
-    /// Turns the failure of one key into the failure of a command that may have changed other keys.
+    /// Turns the failure of one part into the failure of a command that may have changed other keys.
     pub(crate) fn partial(self) -> Error {
-        Error::new("UNKNOWN", format!("some of the keys may have changed. One key failed with: {}", self.0))
+        const PARTIAL: &str = "UNKNOWN some of the keys may have changed. Others failed with:";
+        if self.0.starts_with(PARTIAL) { self } else { Error::new(PARTIAL, self.0) }
+    }
+
+    pub(crate) fn is_too_much(&self) -> bool {
+        self.0.starts_with(TOO_MUCH)
+    }
+
+    /// The text after the code.
+    pub(crate) fn message(&self) -> &str {
+        self.0.split_once(' ').unwrap_or_default().1
     }
 
     /// If the failure is temporary and had no effect, the same error with a code that makes clients retry.
@@ -66,6 +79,7 @@ impl Error {
     /// A request that had no effect.
     fn not_applied(problem: &Problem, message: impl Display) -> Error {
         let code = match problem.code {
+            _ if problem.is(&Reason::TooMuchAtOnce) => return Error::new(TOO_MUCH, &problem.message),
             Code::Unavailable
             | Code::Timeout
             | Code::Overloaded

@@ -1,206 +1,184 @@
-//! Runs the steps of one key atomically, with the cheapest request that can do so: a read, an overwrite, or a
-//! read-modify-write.
+//! Runs steps atomically, with the cheapest request that can do so.
+//!
+//! | keys | the steps only read | the steps may write |
+//! | --- | --- | --- |
+//! | one | a get | an overwrite, or an atomic update |
+//! | several | a consistent read | a transaction |
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_client::{AtomicEntry, AtomicKey, Client, Revision, WriteError};
+use starling_client::{AtomicKey, Client, Entries, Revision, Transaction, WallTime};
 
 use crate::Gateway;
-use crate::commands::Action;
 use crate::error::{Error, Result};
-use crate::limits::{BATCH_REPLY_BYTES_MAX, BATCH_TIME_MAX, REPLY_BYTES_MAX, UPDATE_TIME_MAX};
 use crate::resp::Reply;
-use crate::script::Invocation;
+use crate::step::{Results, Step, apply_all, apply_leading};
+use crate::view::View;
 
-/// A function of one key's entry. It has no side effects, because the client library may run it again.
-#[derive(Clone)]
-pub(crate) enum Step {
-    /// An action, and the arguments after the key.
-    Command(Action, Vec<Bytes>),
-    Script(Invocation),
+/// The keys of a `WATCH`, with the revisions that they had.
+pub(crate) type Watched = BTreeMap<Bytes, Revision>;
+
+/// The keys that a request fetches or changes.
+pub(crate) struct Needs {
+    pub(crate) keys: BTreeSet<Bytes>,
+    /// The keys among them whose values do not matter.
+    overwritten: BTreeSet<Bytes>,
+    pub(crate) writes: bool,
 }
 
-impl Step {
-    /// Commands see only the newest of a key's siblings. So only a blind write may replace them, and not if it
-    /// `follows_read` of the key in the same transaction.
-    fn apply(&self, entry: &mut AtomicEntry, value_bytes_max: usize, follows_read: bool) -> Result<Reply> {
-        let mut draft = entry.clone();
-        let reply = match self {
-            Step::Command(action, arguments) => action.apply(&mut draft, arguments)?,
-            Step::Script(invocation) => invocation.run(&mut draft)?,
-        };
-        draft.check_siblings()?;
-        if entry.has_siblings() && !draft.has_siblings() && (follows_read || !self.is_blind(entry)) {
-            return Err(WriteError::concurrent_values().into());
+impl Needs {
+    pub(crate) fn of(steps: &[Arc<Step>], now: WallTime) -> Needs {
+        let keys = BTreeSet::from_iter(steps.iter().flat_map(|step| step.keys.iter().cloned()));
+        let mut overwritten = BTreeSet::new();
+        if keys.len() > 1 && steps.iter().all(|step| step.action().is_some()) {
+            overwritten.clone_from(&keys);
+            let read = steps.iter().filter(|step| !step.overwrites(now)).flat_map(|step| &step.keys);
+            read.for_each(|key| _ = overwritten.remove(key));
         }
-        if draft.value().is_some_and(|value| value.len() > value_bytes_max) && draft.value() != entry.value()
-        {
-            return Err(Error::VALUE_TOO_LARGE);
-        }
-        *entry = draft;
-        Ok(reply)
+        Needs { keys, overwritten, writes: steps.iter().any(|step| step.may_write()) }
     }
 
-    fn is_blind(&self, entry: &AtomicEntry) -> bool {
-        matches!(self, Step::Command(action, arguments) if action.is_blind(arguments, entry.now()))
-    }
-
-    pub(crate) fn may_write(&self) -> bool {
-        match self {
-            Step::Command(action, _) => action.writes(),
-            Step::Script(invocation) => invocation.may_write(),
-        }
+    pub(crate) fn transaction(self, client: &Client) -> Transaction {
+        let wait = wait_for_replicas(client, &self.keys);
+        client.transaction(self.keys).overwriting(self.overwritten).wait_for_owners(wait)
     }
 }
 
-/// Limits the total size of replies that are held in memory together.
-#[derive(Default)]
-pub(crate) struct ReplyBudget(AtomicUsize);
-
-impl ReplyBudget {
-    pub(crate) fn admit(&self, result: Result<Reply>) -> Result<Reply> {
-        let reply = result?;
-        let size = reply.size();
-        let total = self.0.fetch_add(size, Ordering::Relaxed) + size;
-        if total > REPLY_BYTES_MAX { Err(Error::REPLY_TOO_LARGE) } else { Ok(reply) }
-    }
+/// A request does not wait for replicas that have been down for a while. That would hold up the replies for all other
+/// keys on the connection.
+fn wait_for_replicas<'a>(client: &Client, keys: impl IntoIterator<Item = &'a Bytes>) -> Duration {
+    if keys.into_iter().any(|key| client.is_quorum_down(key)) { Duration::ZERO } else { Duration::MAX }
 }
 
-/// A handle that does not wait for replicas that have been down for a while. Waiting would hold up the replies
-/// for all other keys on the connection.
-pub(crate) fn atomic(client: &Client, key: &[u8]) -> AtomicKey {
-    let atomic = client.atomic(key);
-    if client.is_quorum_down(key) { atomic.wait_for_owners(Duration::ZERO) } else { atomic }
+pub(crate) fn atomic(client: &Client, key: &Bytes) -> AtomicKey {
+    client.atomic(key).wait_for_owners(wait_for_replicas(client, [key]))
 }
 
-type Results = Vec<Result<Reply>>;
-
-/// Applies steps from the front while the time and the size of their replies allow. If `must_progress`, the first
-/// step is applied whatever its reply.
-fn apply_leading(
-    steps: &[Step],
-    entry: &mut AtomicEntry,
-    value_bytes_max: usize,
-    must_progress: bool,
-) -> Results {
-    let (mut results, mut bytes, started) = (Vec::new(), 0, Instant::now());
-    for step in steps {
-        let mut draft = entry.clone();
-        let result = ReplyBudget::default().admit(step.apply(&mut draft, value_bytes_max, false));
-        bytes += result.as_ref().map_or(0, Reply::size);
-        if bytes > BATCH_REPLY_BYTES_MAX && !(must_progress && results.is_empty()) {
-            break;
-        }
-        *entry = draft;
-        results.push(result);
-        if started.elapsed() > BATCH_TIME_MAX {
-            break;
-        }
-    }
-    results
-}
-
-/// Applies all steps, or none if they would keep the gateway's other clients waiting for too long.
-fn apply_all(steps: &[Step], entry: &mut AtomicEntry, value_bytes_max: usize, is_watched: bool) -> Results {
-    const TOO_SLOW: Error =
-        Error::fixed("ERR the commands on this key exceeded the time limit and changed nothing");
-    let budget = ReplyBudget::default();
-    let (mut draft, started) = (entry.clone(), Instant::now());
-    let mut results = Vec::with_capacity(steps.len());
-    for step in steps {
-        if started.elapsed() > UPDATE_TIME_MAX {
-            return vec![Err(TOO_SLOW); steps.len()];
-        }
-        // If the key still has siblings, no earlier step was a successful blind write.
-        let follows_read = is_watched || !results.is_empty();
-        results.push(budget.admit(step.apply(&mut draft, value_bytes_max, follows_read)));
-    }
-    *entry = draft;
-    results
-}
-
-/// Runs independent commands together, and returns the replies to the first ones. The others have had no effect.
-/// Only if `must_progress` is there at least one reply, which may then be large.
-pub(crate) async fn run_leading(
-    gateway: &Gateway,
-    key: &[u8],
-    steps: Vec<Step>,
-    must_progress: bool,
-) -> Vec<Reply> {
-    let (count, limit) = (steps.len(), gateway.value_limit.bytes());
-    match request(gateway, key, steps, move |steps, entry| apply_leading(steps, entry, limit, must_progress))
-        .await
-    {
-        Ok(results) => results.into_iter().map(Reply::from).collect(),
-        Err(error) => vec![Reply::Error(error); count],
-    }
-}
-
-/// Returns the result of each step, or an error if the request to the cluster failed.
-pub(crate) async fn run(gateway: &Gateway, key: &[u8], steps: Vec<Step>) -> Result<Results> {
-    let limit = gateway.value_limit.bytes();
-    request(gateway, key, steps, move |steps, entry| apply_all(steps, entry, limit, false)).await
-}
-
-async fn request(
-    gateway: &Gateway,
-    key: &[u8],
-    steps: Vec<Step>,
-    apply: impl Fn(&[Step], &mut AtomicEntry) -> Results + Send + 'static,
-) -> Result<Results> {
-    let (client, key) = (&gateway.client, atomic(&gateway.client, key));
-    if !steps.iter().any(Step::may_write) {
-        return Ok(apply(&steps, &mut key.get().await?));
-    }
-    if let [Step::Command(Action::Set(parse), arguments)] = &steps[..] {
-        let now = client.node_time();
-        if let Some((value, ttl)) = parse(arguments, now).ok().and_then(|set| set.into_overwrite(now)) {
-            if value.len() > gateway.value_limit.bytes() {
-                return Ok(vec![Err(Error::VALUE_TOO_LARGE)]);
-            }
-            key.set(value, ttl).await?;
-            return Ok(vec![Ok(Reply::OK)]);
-        }
-    }
-    Ok(key.update(move |entry| apply(&steps, entry)).await?)
-}
-
-pub(crate) async fn run_if_unchanged(
-    gateway: &Gateway,
-    key: &[u8],
-    steps: Vec<Step>,
-    revision: Revision,
-) -> Result<Option<Results>> {
-    let (key, limit) = (atomic(&gateway.client, key), gateway.value_limit.bytes());
-    Ok(key
-        .update(move |entry| {
-            entry.is_unchanged_since(revision).then(|| apply_all(&steps, entry, limit, true))
-        })
-        .await?)
-}
-
-/// Runs several keys concurrently. No more keys are started after a failure, since each of them could wait
-/// for its whole deadline.
-pub(crate) async fn run_each(
-    gateway: &Gateway,
-    keys: Vec<(Bytes, Vec<Step>)>,
-    budget: &ReplyBudget,
-) -> Vec<Results> {
-    const SKIPPED: Error = Error::fixed("NOTAPPLIED this key was skipped, because another key failed");
-    let has_failed = &AtomicBool::new(false);
-    let requests = keys.into_iter().map(|(key, steps)| async move {
-        let count = steps.len();
-        let results =
-            if has_failed.load(Ordering::Relaxed) { Err(SKIPPED) } else { run(gateway, &key, steps).await };
-        match results {
-            Ok(results) => results.into_iter().map(|result| budget.admit(result)).collect(),
-            Err(error) => {
-                has_failed.fetch_or(error != Error::IS_A_MAP, Ordering::Relaxed);
-                vec![Err(error); count]
-            }
-        }
+/// Runs an operation on each key by itself. No more are started after a failure, since each could wait for its whole deadline.
+pub(crate) async fn on_each<T, F: Future<Output = Result<T>>>(
+    client: &Client,
+    keys: Vec<Bytes>,
+    operation: impl Fn(AtomicKey) -> F,
+) -> Result<Vec<T>> {
+    let (has_failed, mut keys) = (&AtomicBool::new(false), keys.into_iter());
+    let requests = std::iter::from_fn(|| {
+        let running =
+            operation(atomic(client, &keys.next().filter(|_| !has_failed.load(Ordering::Relaxed))?));
+        Some(async move { running.await.inspect_err(|_| has_failed.store(true, Ordering::Relaxed)) })
     });
-    gateway.client.batch(requests).await
+    client.batch(requests).await.into_iter().collect()
+}
+
+/// Lends the entries of an update or a transaction, of which there is at least one, to a view.
+pub(crate) fn in_view<T>(entries: &mut Entries, function: impl Fn(&mut View) -> T) -> T {
+    let now = entries.iter().next().map_or_default(|(_, entry)| entry.now());
+    let mut view = View::new(std::mem::take(entries), now);
+    let output = function(&mut view);
+    *entries = view.entries;
+    output
+}
+
+async fn request<T: Send + 'static>(
+    client: &Client,
+    needs: Needs,
+    function: impl Fn(&mut View) -> T + Send + 'static,
+) -> Result<T> {
+    let Some(key) = needs.keys.first().cloned() else {
+        return Ok(function(&mut View::new(Entries::default(), client.node_time())));
+    };
+    Ok(match (needs.keys.len(), needs.writes) {
+        (1, false) => function(&mut match atomic(client, &key).get().await.map_err(Error::from) {
+            Ok(entry) => View::new(Entries::from_iter([(key, entry)]), client.node_time()),
+            Err(error) if error == Error::IS_A_MAP => View::of_map(key, client.node_time()),
+            Err(error) => return Err(error),
+        }),
+        (1, true) => {
+            let atomic = atomic(client, &key);
+            let update = atomic.update(move |entry| {
+                let mut entries = Entries::from_iter([(key.clone(), entry.clone())]);
+                let output = in_view(&mut entries, &function);
+                std::mem::swap(entry, &mut entries[&key]);
+                output
+            });
+            update.await?
+        }
+        (count, false) => {
+            let read = client.get_many(&needs.keys).wait_for_owners(wait_for_replicas(client, &needs.keys));
+            let readings = Box::pin(read.deadline(client.transaction_deadline(count)).consistent()).await?;
+            function(&mut View::of_readings(&readings, client.node_time()))
+        }
+        (_, true) => {
+            let function = move |entries: &mut Entries| Ok::<_, Error>(in_view(entries, &function));
+            Box::pin(needs.transaction(client).run(function)).await?
+        }
+    })
+}
+
+/// Runs a single `SET` without reading its key. Returns `None` for any other steps.
+async fn overwrite(gateway: &Gateway, steps: &[Arc<Step>]) -> Option<Result<Reply>> {
+    let [step] = steps else { return None };
+    let (value, ttl) = step.as_overwrite(gateway.client.node_time())?;
+    if value.len() > gateway.value_limit.bytes() {
+        return Some(Err(Error::VALUE_TOO_LARGE));
+    }
+    Some(
+        atomic(&gateway.client, &step.keys[0]).set(value, ttl).await.map(|()| Reply::OK).map_err(Error::from),
+    )
+}
+
+/// Runs independent steps on one key together, and returns the replies to the [leading](apply_leading) ones. The others
+/// have had no effect.
+pub(crate) async fn run_leading(gateway: &Gateway, steps: Vec<Arc<Step>>, is_first: bool) -> Vec<Reply> {
+    if let Some(result) = overwrite(gateway, &steps).await {
+        return vec![result.into()];
+    }
+    let (client, count, limit) = (&gateway.client, steps.len(), gateway.value_limit.bytes());
+    let needs = Needs::of(&steps, client.node_time());
+    let replies = request(client, needs, move |view| apply_leading(&steps, view, limit, is_first)).await;
+    replies.unwrap_or_else(|error| vec![Reply::Error(error); count])
+}
+
+/// Runs all steps at one instant, and returns their results, or `None` if a watched key may have changed.
+///
+/// If a script has asked for keys that were not fetched, everything runs again with the keys that it has used.
+pub(crate) async fn run(gateway: &Gateway, steps: &[Arc<Step>], watched: Watched) -> Result<Option<Results>> {
+    const UNSETTLED: Error = Error::fixed(
+        "NOTAPPLIED the script asked for other keys in each run until the deadline, so nothing was changed",
+    );
+    if watched.is_empty()
+        && let Some(result) = overwrite(gateway, steps).await
+    {
+        return Ok(Some(vec![Ok(result?)]));
+    }
+    let (client, limit, started) = (&gateway.client, gateway.value_limit.bytes(), Instant::now());
+    let mut needs = Needs::of(steps, client.node_time());
+    // Only a request that may write finds revisions.
+    let writes = needs.writes || !watched.is_empty();
+    let shared = Arc::new((steps.to_vec(), watched));
+    loop {
+        needs.writes = writes;
+        needs.keys.extend(shared.1.keys().cloned());
+        needs.overwritten.retain(|key| !shared.1.contains_key(key));
+        let shared = Arc::clone(&shared);
+        let function = move |view: &mut View| {
+            let (steps, watched) = &*shared;
+            if !watched.iter().all(|(key, revision)| view.entries[key].is_unchanged_since(*revision)) {
+                return Ok(None);
+            }
+            view.half_read.extend(watched.keys().cloned());
+            apply_all(steps, view, limit).map(Some).ok_or_else(|| std::mem::take(&mut view.touched))
+        };
+        let keys = match request(client, needs, function).await? {
+            Ok(results) => return Ok(results),
+            Err(touched) if started.elapsed() > client.transaction_deadline(touched.len()) => {
+                return Err(UNSETTLED);
+            }
+            Err(touched) => touched,
+        };
+        needs = Needs { keys, overwritten: BTreeSet::new(), writes };
+    }
 }

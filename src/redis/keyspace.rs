@@ -1,21 +1,21 @@
-//! Commands that list keys or move a value between keys. They take several requests and are not atomic.
+//! Commands that list keys. They take several requests and are not atomic.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use starling_client::{AtomicEntry, WriteError};
+use starling_client::{AtomicEntry, AtomicKey};
 
+use crate::commands::KeyspaceCommand;
 use crate::commands::arguments::{ScanOptions, cursor, flush_mode};
-use crate::commands::{Action, KeyspaceCommand};
 use crate::error::{Error, Result};
-use crate::executor::{self, ReplyBudget, Step};
 use crate::glob::Glob;
 use crate::key_spool::KeySpool;
 use crate::limits::FLUSH_MEMORY_BYTES_MAX;
 use crate::resp::Reply;
 use crate::session::Session;
-use crate::{Gateway, value};
+use crate::step::ReplyBudget;
+use crate::{executor, value};
 
 const PAGE_KEYS: usize = 1_000;
 /// Ten times Redis's default, because every page costs a request to the cluster.
@@ -29,7 +29,6 @@ pub(crate) async fn run(session: &Session, command: KeyspaceCommand, arguments: 
         KeyspaceCommand::DbSize => Ok(count(listing).await?.values().sum::<usize>().into()),
         KeyspaceCommand::FlushDb => flush(listing, arguments).await,
         KeyspaceCommand::FlushAll => flush(Listing { database: None, ..listing }, arguments).await,
-        KeyspaceCommand::Rename => rename(session, &arguments[0], &arguments[1]).await,
     }
 }
 
@@ -88,12 +87,11 @@ impl Listing<'_> {
     }
 }
 
-/// Applies an action to each key, and returns the replies. Skips maps, whose reply is `map`.
-async fn apply(gateway: &Gateway, keys: Vec<Bytes>, action: Action) -> Result<Vec<Reply>> {
-    let steps = keys.into_iter().map(|key| (key, vec![Step::Command(action, Vec::new())])).collect();
-    let results = executor::run_each(gateway, steps, &ReplyBudget::default()).await;
-    let skip_map = |error| if error == Error::IS_A_MAP { Ok(Reply::text("map")) } else { Err(error) };
-    results.into_iter().flatten().map(|result| result.or_else(skip_map)).collect()
+async fn type_name(key: AtomicKey) -> Result<&'static str> {
+    match key.get().await.map_err(Error::from) {
+        Err(error) if error == Error::IS_A_MAP => Ok("map"),
+        entry => value::type_name(&entry?),
+    }
 }
 
 async fn scan(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
@@ -103,22 +101,22 @@ async fn scan(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
     if let cursor @ 1.. = cursor(&arguments[0])? {
         listing.from = Some(cursors.resolve(cursor).ok_or(UNKNOWN_CURSOR)?);
     }
-    let ScanOptions { glob, count, type_name } = ScanOptions::parse(&arguments[1..])?;
-    let (count, wanted_type) = (count.unwrap_or(SCAN_COUNT_DEFAULT), type_name.map(Reply::text));
+    let ScanOptions { glob, count, type_name: wanted_type } = ScanOptions::parse(&arguments[1..])?;
     listing.glob = glob;
-    let mut page = listing.next_page(count.min(PAGE_KEYS)).await?.unwrap_or_default();
-    if wanted_type.is_some() {
-        let read_type = Action::Read(|entry, _| value::type_name(entry).map(Reply::text));
+    let mut page =
+        listing.next_page(count.unwrap_or(SCAN_COUNT_DEFAULT).min(PAGE_KEYS)).await?.unwrap_or_default();
+    if let Some(wanted) = wanted_type {
         let keys = page.iter().map(|listed| listed.key.clone()).collect();
-        let mut types = apply(&listing.session.gateway, keys, read_type).await?.into_iter();
-        page.retain(|_| types.next() == wanted_type);
+        let mut types =
+            executor::on_each(&listing.session.gateway.client, keys, type_name).await?.into_iter();
+        page.retain(|_| types.next() == Some(&wanted));
     }
     let cursor = listing.from.map_or(0, |key| cursors.issue(&key));
     Ok(Reply::array([Reply::text(cursor), Reply::array(page.into_iter().map(|listed| listed.name))]))
 }
 
 async fn keys(mut listing: Listing<'_>) -> Result<Reply> {
-    let (mut names, budget) = (Vec::new(), ReplyBudget::default());
+    let (mut names, mut budget) = (Vec::new(), ReplyBudget::default());
     while let Some(page) = listing.next_page(PAGE_KEYS).await? {
         for listed in page {
             names.push(budget.admit(Ok(listed.name.into()))?);
@@ -152,7 +150,7 @@ async fn flush(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
     while keys.peek().is_some() {
         let page: io::Result<_> = keys.by_ref().take(PAGE_KEYS).collect();
         let page = page.map_err(|error| spool_error(error).partial())?;
-        apply(&listing.session.gateway, page, Action::Delete(delete_unless_lease))
+        executor::on_each(&listing.session.gateway.client, page, delete_unless_lease)
             .await
             .map_err(Error::partial)?;
     }
@@ -166,37 +164,15 @@ fn spool_error(error: io::Error) -> Error {
     ))
 }
 
-/// Deleting a lease would let a second client acquire it while the first still holds it.
-fn delete_unless_lease(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {
-    if !entry.is_lease() {
-        entry.delete();
-    }
-    Ok(Reply::OK)
-}
-
-/// Copies first and deletes second, so that a failure in between leaves two copies rather than none.
-async fn rename(session: &Session, from: &Bytes, to: &Bytes) -> Result<Reply> {
-    if from != to {
-        session.gateway.allowed.check_non_atomic("rename", "ERR", "'rename'")?;
-    }
-    let [source, target] =
-        [from, to].map(|name| executor::atomic(&session.gateway.client, &session.key(name)));
-    let original = source.get().await?;
-    let value = original.value().cloned().ok_or(Error::fixed("ERR no such key"))?;
-    if from == to {
-        return Ok(Reply::OK);
-    }
-    if original.has_siblings() {
-        return Err(WriteError::concurrent_values().into());
-    }
-    let expires = original.expires();
-    target.update(move |entry| entry.overwrite(value.clone(), expires)).await?;
-    let delete = source.update(move |entry| {
-        // A value that was written in the meantime has not been copied, so it must stay.
-        if entry.value() == original.value() && !entry.has_siblings() {
+/// Deleting a lease would let a second client acquire it while the first still holds it. Maps are skipped too.
+async fn delete_unless_lease(key: AtomicKey) -> Result<()> {
+    let delete = |entry: &mut AtomicEntry| {
+        if !entry.is_lease() {
             entry.delete();
         }
-    });
-    delete.await.map_err(|error| Error::from(error).partial())?;
-    Ok(Reply::OK)
+    };
+    match key.update(delete).await.map_err(Error::from) {
+        Err(error) if error == Error::IS_A_MAP => Ok(()),
+        result => result,
+    }
 }

@@ -1,14 +1,14 @@
 //! A gateway that serves a Starling cluster to Redis clients (the Ambassador pattern).
 //!
 //! ```text
-//! listener ─▶ connection ─▶ dispatch ─┬─▶ plan ─▶ executor ─▶ client.atomic(key)
-//!       (resp, pipeline) (transaction)│           (commands, script)
+//! listener ─▶ connection ─▶ dispatch ─┬─▶ plan ─▶ executor ─▶ client.atomic(key), client.transaction(keys)
+//!       (resp, pipeline) (transaction)│           (step ─▶ commands, script ─▶ view)
 //!                                     └─▶ keyspace ─────────▶ client.list(prefix)
 //! ```
 //!
-//! A command on one key is a pure function of that key's [`AtomicEntry`](starling_client::AtomicEntry). The
-//! client library applies such a function linearizably and exactly once. A transaction or a Lua script on one
-//! key is just a longer function, so it has the same guarantees, and the nodes know nothing about Redis.
+//! A command is a pure function of its keys' [entries](starling_client::AtomicEntry). The client library applies such a
+//! function atomically and exactly once. A `MULTI` or a Lua script is just a longer function, so it has the same
+//! guarantees, and the nodes know nothing about Redis.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
@@ -36,12 +36,14 @@ mod plan;
 mod resp;
 mod script;
 mod session;
+mod step;
 mod transaction;
 mod value;
 mod value_limit;
+mod view;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Once};
 use std::time::Instant;
 
 use async_executor::Executor;
@@ -53,6 +55,7 @@ pub use starling_transport::listener::{Address, Listener};
 pub use self::access::{Access, Authenticator};
 pub use self::allowed::Allowed;
 use self::application::Applications;
+use self::connection::Batching;
 pub use self::connection::Pipelines;
 use self::cursors::Cursors;
 pub use self::faults::FaultInjector;
@@ -98,7 +101,7 @@ struct Gateway {
     connections_max: usize,
     pipelines: Pipelines,
     allowed: Allowed,
-    backlog_warning: Once,
+    batching: Batching,
     metrics: Metrics,
     input_bytes: Arc<AtomicUsize>,
     read_ahead_bytes: Arc<AtomicUsize>,
@@ -121,7 +124,7 @@ impl Gateway {
             connections_max: options.connections_max,
             pipelines: options.pipelines,
             allowed: options.allowed,
-            backlog_warning: Once::new(),
+            batching: Batching::new(),
             metrics: Metrics::new(),
             input_bytes: Arc::default(),
             read_ahead_bytes: Arc::default(),
@@ -173,6 +176,7 @@ pub fn serve_on_this_thread(
     // Unlike the `block_on` of async-io or async-std, this one never takes over the process's I/O reactor.
     futures_lite::future::block_on(executor.run(async {
         listener::serve(ports, gateway, stop).await;
+        client.settled().await;
         client.close().await;
     }));
 }

@@ -21,14 +21,16 @@ pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 64 << 10;
 /// An inline command, or a length header.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const QUEUED_COMMANDS_MAX: usize = 10_000;
+/// The watched keys of one connection, and their size. They must fit in a transaction.
+pub(crate) const WATCHED_MAX: (usize, usize) = (10_000, 1 << 20);
 /// A connection starts no further requests while this many are unanswered, or its unfinished ones have this size.
 pub(crate) const PIPELINE_COMMANDS_MAX: usize = 1_024;
 pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
-/// Pipelined commands on one key share a request until they reach one of these limits.
+/// Pipelined commands share a request until they reach one of these limits.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 128;
 pub(crate) const BATCH_REPLY_BYTES_MAX: usize = 2 << 20;
 pub(crate) const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
-/// How long a transaction's commands on one key may compute. Checked between commands.
+/// How long a transaction's commands may compute. Checked between commands.
 pub(crate) const UPDATE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The highest value limit that a cluster can have.

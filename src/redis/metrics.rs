@@ -13,7 +13,7 @@ use crate::commands::{Command, Unsupported};
 use crate::resp::Reply;
 
 /// A script can reply with any code, and each would otherwise become a time series.
-const ERROR_CODES: [&str; 11] = [
+const ERROR_CODES: [&str; 12] = [
     "ERR",
     "EXECABORT",
     "NOAUTH",
@@ -23,6 +23,7 @@ const ERROR_CODES: [&str; 11] = [
     "OOM",
     "TRYAGAIN",
     "UNKNOWN",
+    "UNSUPPORTED",
     "WRONGPASS",
     "WRONGTYPE",
 ];

@@ -15,8 +15,22 @@ pub(crate) const DATABASES: u8 = 16;
 const MARKER: &[u8] = b"\0redis-db:";
 
 /// Maps the names in all databases one-to-one to keys with a common prefix.
+#[derive(Clone, Default)]
 pub(crate) struct Namespace {
     prefix: Bytes,
+}
+
+/// One database of a namespace.
+#[derive(Clone, Default)]
+pub(crate) struct Database {
+    pub(crate) namespace: Namespace,
+    pub(crate) number: u8,
+}
+
+impl Database {
+    pub(crate) fn key(&self, name: &Bytes) -> Bytes {
+        self.namespace.key(self.number, name)
+    }
 }
 
 impl Namespace {

@@ -1,69 +1,43 @@
-//! Splits commands into steps that each touch one key, and assembles the replies from the steps' results.
-//!
-//! ```text
-//! MSET a 1 b 2        key a:  SET 1, EXPIRE 60      one atomic update
-//! EXPIRE a 60    ─▶   key b:  SET 2, GET            another one, run concurrently
-//! GET b
-//! ```
+//! Turns commands into [steps](Step), and runs those of one command or `MULTI` as a whole.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use indexmap::IndexMap;
-use starling_client::{AtomicEntry, Revision};
 
 use crate::Gateway;
-use crate::commands::{Combine, Command, Control, Kind};
-use crate::error::Result;
-use crate::executor::{self, ReplyBudget, Step};
+use crate::commands::{Action, Command, Control, Kind, arguments};
+use crate::error::{Error, Result};
+use crate::executor::{self, Watched};
 use crate::resp::Reply;
 use crate::script::Invocation;
 use crate::session::Session;
+use crate::step::{ReplyBudget, Results, Step};
 
-/// The steps that one command runs on the cluster.
+/// What remains to be done for one command.
 pub(crate) enum Work {
-    /// Nothing, or the command is invalid.
+    /// The command uses no key, or is invalid.
     Done(Result<Reply>),
-    Key(Bytes, Step),
-    Keys {
-        steps: Vec<(Bytes, Step)>,
-        combine: Combine,
-        writes: bool,
-    },
+    Step(Arc<Step>),
 }
 
 impl Work {
-    /// A command that touches no key runs immediately, so a `SELECT` affects the commands after it.
-    pub(crate) fn of(session: &mut Session, command: &Command, arguments: Vec<Bytes>) -> Work {
-        Work::split(session, command, arguments).unwrap_or_else(|error| Work::Done(Err(error)))
+    /// A command that uses no key runs immediately, so a `SELECT` affects the commands after it.
+    pub(crate) fn of(session: &mut Session, command: &'static Command, arguments: Vec<Bytes>) -> Work {
+        Work::try_of(session, command, arguments).unwrap_or_else(|error| Work::Done(Err(error)))
     }
 
-    fn split(session: &mut Session, command: &Command, mut arguments: Vec<Bytes>) -> Result<Work> {
+    fn try_of(session: &mut Session, command: &'static Command, arguments: Vec<Bytes>) -> Result<Work> {
+        if let Kind::EachKey { stride, .. } | Kind::Keys { stride, .. } = command.kind {
+            arguments::groups(&arguments, stride, command.name).map(drop)?;
+        }
         Ok(match command.kind {
-            Kind::Key(action) => {
-                Work::Key(session.key(&arguments.remove(0)), Step::Command(action, arguments))
-            }
-            Kind::EachKey { action, stride, combine } => {
-                let step =
-                    |group: &[Bytes]| (session.key(&group[0]), Step::Command(action, group[1..].to_vec()));
-                let steps = Vec::from_iter(combine.split(&arguments, stride, command.name)?.map(step));
-                if matches!(combine, Combine::Last) && steps.iter().any(|(key, _)| *key != steps[0].0) {
-                    session.gateway.allowed.check_non_atomic(
-                        command.name,
-                        "ERR",
-                        format!("'{}'", command.name),
-                    )?;
-                }
-                Work::Keys { steps, combine, writes: action.writes() }
+            Kind::Key(_) | Kind::EachKey { .. } | Kind::Keys { .. } => {
+                Work::Step(Step::command(session.database(), command, arguments))
             }
             Kind::Script(form) => {
-                let (scripts, role) = (&session.application.scripts, session.access()?.role);
-                let invocation = Invocation::parse(scripts, form, &arguments, role)?;
-                match invocation.key_name() {
-                    Some(name) => Work::Key(session.key(name), Step::Script(invocation)),
-                    None => {
-                        let now = session.gateway.client.node_time();
-                        Work::Done(invocation.run(&mut AtomicEntry::new(None, None, now)))
-                    }
-                }
+                let invocation =
+                    Invocation::parse(&session.application.scripts, form, &arguments, session.access()?)?;
+                Work::Step(Step::script(session.database(), invocation))
             }
             Kind::Stateless(run) => Work::Done(run(session.gateway.client.node_time(), &arguments)),
             Kind::Local(run) => Work::Done(run(session, &arguments)),
@@ -73,105 +47,71 @@ impl Work {
         })
     }
 
-    pub(crate) fn key_count(&self) -> usize {
+    pub(crate) async fn run(self, gateway: &Gateway) -> Reply {
         match self {
-            Work::Done(_) => 0,
-            Work::Key(..) => 1,
-            Work::Keys { steps, .. } => steps.len(),
+            Work::Done(result) => result.into(),
+            Work::Step(step) => {
+                run_unwatched(gateway, &[step], "ERR").await.and_then(|mut results| results.remove(0)).into()
+            }
         }
     }
-
-    pub(crate) async fn run(self, gateway: &Gateway) -> Reply {
-        let mut plan = Plan::default();
-        plan.add(self);
-        plan.run(gateway).await.map(|mut replies| replies.remove(0)).into()
-    }
 }
 
-/// A single command, or a transaction.
+/// The commands of a transaction.
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// Each key's steps, in command order.
-    steps: IndexMap<Bytes, Vec<Step>>,
-    /// One per command.
-    replies: Vec<PendingReply>,
+    steps: Vec<Arc<Step>>,
+    /// One per command. `None` stands for the result of the next step.
+    results: Vec<Option<Result<Reply>>>,
     budget: ReplyBudget,
-}
-
-enum PendingReply {
-    /// The command does not need the cluster, or is invalid.
-    Ready(Result<Reply>),
-    /// The result of the next step of the key with this index.
-    Key(usize),
-    Keys {
-        indexes: Vec<usize>,
-        combine: Combine,
-        writes: bool,
-    },
 }
 
 impl Plan {
     pub(crate) fn add(&mut self, work: Work) {
-        let reply = match work {
-            Work::Done(result) => PendingReply::Ready(self.budget.admit(result)),
-            Work::Key(key, step) => PendingReply::Key(self.push(key, step)),
-            Work::Keys { steps, combine, writes } => {
-                let indexes = steps.into_iter().map(|(key, step)| self.push(key, step)).collect();
-                PendingReply::Keys { indexes, combine, writes }
+        self.results.push(match work {
+            Work::Done(result) => Some(self.budget.admit(result)),
+            Work::Step(step) => {
+                self.steps.push(step);
+                None
             }
-        };
-        self.replies.push(reply);
+        });
     }
 
-    /// Appends a step, and returns the index of its key.
-    fn push(&mut self, key: Bytes, step: Step) -> usize {
-        let entry = self.steps.entry(key);
-        let index = entry.index();
-        entry.or_default().push(step);
-        index
-    }
-
-    /// Returns one reply per command. A plan with one key fails as a whole. With several keys, only the
-    /// commands on the failed keys get an error.
-    pub(crate) async fn run(mut self, gateway: &Gateway) -> Result<Vec<Reply>> {
-        let results = if self.steps.len() > 1 {
-            executor::run_each(gateway, self.steps.into_iter().collect(), &self.budget).await
-        } else if let Some((key, steps)) = self.steps.pop() {
-            vec![executor::run(gateway, &key, steps).await?]
+    /// Returns one reply per command, or `None` if a watched key may have changed.
+    pub(crate) async fn run(self, gateway: &Gateway, watched: Watched) -> Result<Option<Vec<Reply>>> {
+        let of_steps = if watched.is_empty() {
+            Some(run_unwatched(gateway, &self.steps, "EXECABORT").await?)
         } else {
-            Vec::new()
+            executor::run(gateway, &self.steps, watched).await?
         };
-        Ok(assemble(self.replies, results))
-    }
-
-    /// Like [`run`](Plan::run), but returns `None` and does nothing if `key` may have changed since
-    /// `revision`. The plan must use no other key.
-    pub(crate) async fn run_if_unchanged(
-        mut self,
-        gateway: &Gateway,
-        key: &Bytes,
-        revision: Revision,
-    ) -> Result<Option<Vec<Reply>>> {
-        let steps = self.steps.swap_remove(key).unwrap_or_default();
-        let results = executor::run_if_unchanged(gateway, key, steps, revision).await?;
-        Ok(results.map(|results| assemble(self.replies, vec![results])))
+        Ok(of_steps.map(|of_steps| {
+            let mut of_steps = of_steps.into_iter();
+            self.results
+                .into_iter()
+                .filter_map(|result| result.or_else(|| of_steps.next()))
+                .map(Reply::from)
+                .collect()
+        }))
     }
 }
 
-fn assemble(replies: Vec<PendingReply>, results_by_key: Vec<Vec<Result<Reply>>>) -> Vec<Reply> {
-    let mut results_by_key: Vec<_> = results_by_key.into_iter().map(Vec::into_iter).collect();
-    let mut next = |index: usize| results_by_key[index].next().expect("every step has a result");
-    let results = replies.into_iter().map(|reply| match reply {
-        PendingReply::Ready(result) => result,
-        PendingReply::Key(index) => next(index),
-        PendingReply::Keys { indexes, combine, writes } => {
-            let may_be_partial = writes && indexes.len() > 1;
-            // Take all results even if one is an error, or later commands would receive them.
-            let results: Vec<_> = indexes.into_iter().map(&mut next).collect();
-            combine
-                .apply(results.into_iter())
-                .map_err(|error| if may_be_partial { error.partial() } else { error })
-        }
-    });
-    results.map(Reply::from).collect()
+/// Runs the steps atomically. If they are too much for one transaction, runs each half by itself, where that is allowed.
+/// Deletes always are, because caches ignore a refusal. `code` is that of a refusal.
+async fn run_unwatched(gateway: &Gateway, steps: &[Arc<Step>], code: &str) -> Result<Results> {
+    let too_much = match executor::run(gateway, steps, Watched::new()).await {
+        Err(error) if error.is_too_much() && steps.iter().any(|step| step.may_write()) => error,
+        result => return result.map(Option::unwrap_or_default),
+    };
+    let halves = if let [step] = steps { Some(step.halves().ok_or_else(|| too_much.clone())?) } else { None };
+    if !steps.iter().all(|step| matches!(step.action(), Some(Action::Delete(_)))) {
+        gateway.allowed.check_non_atomic(code, &too_much)?;
+    }
+    let parts = halves.as_ref().map_or(steps, |(halves, _)| halves);
+    let (first, second) = parts.split_at(parts.len() / 2);
+    let mut results = Box::pin(run_unwatched(gateway, first, code)).await?;
+    results.extend(Box::pin(run_unwatched(gateway, second, code)).await.map_err(Error::partial)?);
+    Ok(match halves {
+        Some((_, combine)) => vec![combine.apply(results.into_iter()).map_err(Error::partial)],
+        None => results,
+    })
 }

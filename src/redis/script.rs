@@ -1,5 +1,5 @@
-//! Lua scripts. A script runs in the gateway against a copy of its key's entry, and the resulting entry is
-//! written with one atomic update. If another gateway changes the key first, the script runs again.
+//! Lua scripts. A script runs in the gateway against copies of its keys' entries, which are then written with one atomic
+//! update or transaction. It runs again if it has asked for keys that were not fetched, or if another client has changed one.
 
 mod budget;
 mod cache;
@@ -15,25 +15,28 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_client::{AtomicEntry, Role};
+use starling_client::{Role, Scope};
 
 use self::cache::Script;
 pub(crate) use self::cache::ScriptCache;
+use crate::access::{Access, check_scope};
+use crate::commands::ScriptForm;
 use crate::commands::arguments::integer;
-use crate::commands::{ScriptForm, Unsupported};
 use crate::error::{Error, Result};
+use crate::namespace::Database;
 use crate::resp::Reply;
+use crate::view::View;
 
 /// One `EVAL` or `EVALSHA`.
-#[derive(Clone)]
 pub(crate) struct Invocation {
     script: Arc<Script>,
-    /// `KEYS`. They are all the same name.
+    /// `KEYS`, which some scripts use for other arguments too.
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
     role: Role,
+    scope: Scope,
     is_read_only: bool,
-    /// Seeds `math.random`, so that a rerun draws the same numbers.
+    /// Seeds `math.random` and commands such as `SPOP`, so that a rerun draws the same numbers.
     seed: u64,
 }
 
@@ -42,23 +45,30 @@ impl Invocation {
         cache: &ScriptCache,
         ScriptForm { by_digest, is_read_only }: ScriptForm,
         arguments: &[Bytes],
-        role: Role,
+        Access { role, scope, .. }: Access,
     ) -> Result<Invocation> {
         let key_count = usize::try_from(integer(&arguments[1])?);
         let key_count = key_count.map_err(|_| Error::generic("Number of keys can't be negative"))?;
         let Some((keys, rest)) = arguments[2..].split_at_checked(key_count) else {
             return Err(Error::generic("Number of keys can't be greater than number of args"));
         };
-        if keys.iter().any(|key| *key != keys[0]) {
-            return Err(Unsupported::ScriptKeys.across_keys("eval", "a script can use only one key"));
-        }
         let script = if by_digest { cache.get(&arguments[0])? } else { cache.load(&arguments[0])? };
         let seed = RandomState::new().hash_one(0);
-        Ok(Invocation { script, keys: keys.to_vec(), arguments: rest.to_vec(), role, is_read_only, seed })
+        Ok(Invocation {
+            script,
+            keys: keys.to_vec(),
+            arguments: rest.to_vec(),
+            role,
+            scope,
+            is_read_only,
+            seed,
+        })
     }
 
-    pub(crate) fn key_name(&self) -> Option<&Bytes> {
-        self.keys.first()
+    /// The key to fetch for the first run. Most scripts with one name in `KEYS` use just that key. Others first run without any.
+    pub(crate) fn likely_key(&self, database: &Database) -> Option<Bytes> {
+        let name = self.keys.first().filter(|first| self.keys.iter().all(|name| name == *first))?;
+        check_scope(&self.scope, &database.namespace, name).is_ok().then(|| database.key(name))
     }
 
     pub(crate) fn may_write(&self) -> bool {
@@ -66,8 +76,8 @@ impl Invocation {
     }
 
     /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit, or fails
-    /// after it has tried to use another key, changes nothing.
-    pub(crate) fn run(&self, entry: &mut AtomicEntry) -> Result<Reply> {
-        interpreter::run(self, entry)
+    /// after a call that Redis would have run, changes nothing.
+    pub(crate) fn run(&self, view: &mut View) -> Result<Reply> {
+        interpreter::run(self, view)
     }
 }

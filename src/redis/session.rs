@@ -10,6 +10,7 @@ use crate::Gateway;
 use crate::access::Access;
 use crate::application::Application;
 use crate::error::{Error, Result};
+use crate::namespace::Database;
 use crate::resp::Protocol;
 
 #[derive(Clone)]
@@ -43,9 +44,9 @@ impl Session {
         }
     }
 
-    /// The stored key for a name in the selected database.
-    pub(crate) fn key(&self, name: &Bytes) -> Bytes {
-        self.gateway.namespace.key(self.database, name)
+    /// The selected database.
+    pub(crate) fn database(&self) -> Database {
+        Database { namespace: self.gateway.namespace.clone(), number: self.database }
     }
 
     /// Whether the client has yet to send its first valid token.

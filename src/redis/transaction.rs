@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures_lite::future;
-use starling_client::Revision;
 
 use crate::commands::{Command, Kind, Unsupported};
 use crate::error::{Error, Result};
-use crate::executor;
-use crate::limits::{QUEUED_COMMANDS_MAX, REQUEST_BYTES_MAX};
+use crate::executor::{self, Watched};
+use crate::limits::{QUEUED_COMMANDS_MAX, REQUEST_BYTES_MAX, WATCHED_MAX};
 use crate::plan::{Plan, Work};
 use crate::resp::{Reply, Request};
 use crate::session::Session;
@@ -31,16 +29,19 @@ struct Queue {
 
 /// `WATCH` does not fail in Redis, so a client may ignore its reply. If it fails here, the transaction must not
 /// run unguarded.
-#[derive(Default)]
 enum Watch {
-    #[default]
-    None,
-    Key(Bytes, Revision),
-    /// The cluster was unavailable. The key counts as changed, so that the client's retry loop starts over.
-    /// redis-py returns such a connection to its pool without `UNWATCH`, so other keys are not affected.
-    Failed(Bytes),
+    /// The watched keys, and the size of their names.
+    Keys(Watched, usize),
+    /// The cluster was unavailable. The keys count as changed, so that the client's retry loop starts over.
+    Failed,
     /// The `WATCH` can never succeed, so a retry loop would not end.
     Refused,
+}
+
+impl Default for Watch {
+    fn default() -> Watch {
+        Watch::Keys(Watched::new(), 0)
+    }
 }
 
 impl Transaction {
@@ -48,8 +49,9 @@ impl Transaction {
         self.queue.is_some()
     }
 
-    pub(crate) fn queued_bytes(&self) -> usize {
-        self.queue.as_ref().map_or(0, |queue| queue.bytes)
+    pub(crate) fn retained_bytes(&self) -> usize {
+        let watched = if let Watch::Keys(_, bytes) = self.watch { bytes } else { 0 };
+        watched + self.queue.as_ref().map_or(0, |queue| queue.bytes)
     }
 
     pub(crate) fn begin(&mut self) -> Result<Reply> {
@@ -61,12 +63,12 @@ impl Transaction {
     }
 
     pub(crate) fn enqueue(&mut self, command: &'static Command, request: Request) -> Result<Reply> {
-        if let Kind::Keyspace(_) = command.kind {
-            let rule = format!("'{}' is not allowed in a transaction", command.name);
-            return Err(Unsupported::SeveralKeys.across_keys(command.name, rule));
+        let lists_keys = matches!(command.kind, Kind::Keyspace(_));
+        if lists_keys {
+            Unsupported::SeveralKeys.report(command.name);
         }
         // Queued commands are authorised now, so they must run under the same token.
-        if command.authenticates() {
+        if lists_keys || command.authenticates() {
             return Err(Error::generic(format!("'{}' is not allowed in a transaction", command.name)));
         }
         let queue = self.queue.get_or_insert_default();
@@ -103,76 +105,61 @@ impl Transaction {
     }
 
     pub(crate) fn unwatch(&mut self) -> Result<Reply> {
-        self.watch = Watch::None;
+        self.watch = Watch::default();
         Ok(Reply::OK)
     }
 
     pub(crate) async fn watch(&mut self, session: &Session, names: &[Bytes]) -> Result<Reply> {
-        let several_keys = || Unsupported::SeveralKeys.across_keys("watch", "only one key can be watched");
         if self.is_open() {
             return Err(Error::generic("WATCH inside MULTI is not allowed"));
         }
-        let key = session.key(&names[0]);
-        // Every early return below leaves the watch refused, unless it says otherwise.
-        self.watch = match std::mem::replace(&mut self.watch, Watch::Refused) {
-            _ if names.iter().any(|name| *name != names[0]) => return Err(several_keys()),
-            Watch::Key(watched, _) if watched != key => return Err(several_keys()),
-            Watch::Failed(watched) if watched == key => Watch::Failed(key),
-            earlier @ (Watch::Key(..) | Watch::Refused) => earlier,
-            Watch::None | Watch::Failed(_) => {
-                let revision = executor::atomic(&session.gateway.client, &key).revision().await;
-                let revision = revision.map_err(Error::from);
-                if revision.as_ref().is_err_and(Error::is_temporary) {
-                    self.watch = Watch::Failed(key.clone());
-                }
-                Watch::Key(key, revision?)
-            }
+        let Watch::Keys(watched, bytes) = &mut self.watch else { return Ok(Reply::OK) };
+        let (client, database) = (&session.gateway.client, session.database());
+        let new = BTreeSet::from_iter(
+            names.iter().map(|name| database.key(name)).filter(|key| !watched.contains_key(key)),
+        );
+        *bytes += new.iter().map(Bytes::len).sum::<usize>();
+        let revisions = if watched.len() + new.len() > WATCHED_MAX.0 || *bytes > WATCHED_MAX.1 {
+            let (keys, mebibytes) = (WATCHED_MAX.0, WATCHED_MAX.1 >> 20);
+            Err(Error::generic(format!("at most {keys} keys, with {mebibytes} MiB of names, can be watched")))
+        } else {
+            executor::on_each(client, new.iter().cloned().collect(), |key| async move {
+                Ok(key.revision().await?)
+            })
+            .await
         };
+        match revisions {
+            // A copy does not keep the whole request in memory.
+            Ok(revisions) => watched.extend(new.iter().map(|key| Bytes::copy_from_slice(key)).zip(revisions)),
+            Err(error) => {
+                self.watch = if error.is_temporary() { Watch::Failed } else { Watch::Refused };
+                return Err(error);
+            }
+        }
         Ok(Reply::OK)
     }
 
     pub(crate) async fn execute(&mut self, session: &mut Session) -> Result<Reply> {
         let queue = self.queue.take().ok_or(Error::fixed("ERR EXEC without MULTI"))?;
-        let watch = std::mem::take(&mut self.watch);
-        if queue.has_failed {
-            return Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."));
-        }
-        if let Watch::Refused = watch {
-            return Err(Error::fixed("EXECABORT Transaction discarded because WATCH failed."));
-        }
+        let watched = match std::mem::take(&mut self.watch) {
+            _ if queue.has_failed => {
+                return Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."));
+            }
+            Watch::Refused => {
+                return Err(Error::fixed("EXECABORT Transaction discarded because WATCH failed."));
+            }
+            Watch::Failed => return Ok(Reply::NullArray),
+            Watch::Keys(watched, _) => watched,
+        };
         // Commands such as `SELECT` change a copy of the session, which is dropped if the transaction aborts.
-        let (mut plan, mut updated) = (Plan::default(), session.clone());
-        // A command that is refused for its keys has no steps, but the other commands must not run without it.
-        let mut keys = BTreeSet::new();
+        let (mut plan, mut updated, is_watched) = (Plan::default(), session.clone(), !watched.is_empty());
         for (command, arguments) in queue.commands {
-            keys.extend(command.key_names(&arguments).map(|name| updated.key(name)));
             plan.add(Work::of(&mut updated, command, arguments));
-            // A script without a key has just run, so give other connections a turn.
-            if let Kind::Script { .. } = command.kind {
-                future::yield_now().await;
-            }
         }
-        let gateway = &session.gateway;
-        let replies = match watch {
-            Watch::Key(watched, _) if keys.iter().any(|key| *key != watched) => {
-                Unsupported::SeveralKeys.report("exec");
-                return Err(Error::fixed(
-                    "EXECABORT Transaction discarded: after WATCH it may use only the watched key, because \
-                     Starling has no atomic operations on several keys",
-                ));
-            }
+        let replies = match plan.run(&session.gateway, watched).await {
             // After `TRYAGAIN`, go-redis would resend the transaction without its `WATCH`.
-            Watch::Key(key, revision) => match plan.run_if_unchanged(gateway, &key, revision).await {
-                Err(error) if error.as_try_again().is_some() => None,
-                result => result?,
-            },
-            Watch::Failed(key) if keys.is_empty() || keys.contains(&key) => None,
-            _ => {
-                if keys.len() > 1 {
-                    gateway.allowed.check_non_atomic("multi", "EXECABORT", "Transaction discarded: MULTI")?;
-                }
-                Some(plan.run(gateway).await?)
-            }
+            Err(error) if is_watched && error.as_try_again().is_some() => None,
+            result => result?,
         };
         let Some(replies) = replies else { return Ok(Reply::NullArray) };
         *session = updated;

@@ -1,7 +1,9 @@
 //! The Redis gateway, in front of real nodes.
 
 mod access;
+mod bank;
 mod connection;
+mod connection_order;
 mod differential;
 mod faults;
 mod generator;

@@ -4,8 +4,8 @@ use starling_redis::Allowed;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct AllowArgs {
-    /// Run a Redis MULTI, MSET or RENAME on several keys key by key, instead of refusing it. Others can then see
-    /// half of it
+    /// Run a Redis MULTI or MSET that is too large for one transaction in several, instead of refusing it. Others can
+    /// then see half of it
     #[arg(long)]
     pub(crate) allow_non_atomic: bool,
     /// Allow FLUSHALL, and FLUSHDB in database 0, without a prefix. They delete the keys of all clients

@@ -48,19 +48,16 @@ Every user of the machine can reach a TCP port, so without --tokens the gateway 
 later starts. REDIS_URL contains it. HTTP clients send it as their bearer token, and find it in PASSWORD_FILE. A Unix socket \
 has no generated password, because its permissions protect it.
 
---pipelines concurrent is much faster for clients that share one connection. It keeps the order of a \
-connection's commands on each key, but not across keys: wait for your writes before you unlock.
-
-Strings, hashes, lists, sets, sorted sets, expiry, transactions and Lua scripts are supported. Nothing is atomic across several keys, \
-so MULTI, MSET and RENAME are limited to one key; see docs/applications/redis-reference.md. redis-py's default pipelines and \
-Django's set_many need --allow-non-atomic.
+Strings, hashes, lists, sets, sorted sets, expiry, transactions and Lua scripts are supported, and are atomic across keys; see \
+docs/applications/redis-reference.md. A connection's commands take effect in order. --pipelines concurrent keeps their order only \
+on each key: then wait for your writes before you unlock.
 
 Examples:
   starling gateway --lab ./lab
   starling gateway --lab ./lab --http 127.0.0.1:7480
   starling gateway --lab ./lab --http 127.0.0.1:7480 --redis 127.0.0.1:6379
   starling gateway --connect db1:7400,db2:7400 --prefix shop/ --wait \\
-      --pipelines concurrent --redis /run/shop/redis.sock \\
+      --redis /run/shop/redis.sock \\
       --ca ca.pem --cert shop.pem --key shop.key")]
 #[command(mut_arg("deadline", |deadline| {
     deadline.help("Timeout for each request; keep it below the clients' timeout [default: 2500ms for Redis, 4s for HTTP]")
@@ -253,6 +250,7 @@ impl GatewayArgs {
                 None => stop_on_signal.await,
             }
             for session in &sessions {
+                session.client().settled().await;
                 session.client().close().await;
             }
         });

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::arguments::{keyword, signed_count};
 use crate::error::{Error, Result};
-use crate::executor::ReplyBudget;
 use crate::resp::Reply;
+use crate::step::ReplyBudget;
 
 /// A positive count selects distinct members, and a negative one allows repetitions. `with_values` is the
 /// option that adds each member's value.
@@ -32,7 +32,7 @@ pub(super) fn random_members<V: Clone>(
     fastrand::shuffle(&mut members);
     let picks = (0..count.unsigned_abs() as usize)
         .map_while(|index| if count < 0 { fastrand::choice(&members) } else { members.get(index) });
-    let (mut items, budget) = (Vec::new(), ReplyBudget::default());
+    let (mut items, mut budget) = (Vec::new(), ReplyBudget::default());
     for (name, value) in picks.cloned() {
         items.push(budget.admit(Ok(name.into()))?);
         if has_values {

@@ -7,7 +7,7 @@ use starling_client::WallTime;
 use super::arguments::{flush_mode, keyword};
 use super::table::COMMANDS;
 use super::unsupported::refuse_subcommand;
-use super::{Command, Control, KeyspaceCommand, Kind};
+use super::{Command, Control, Kind};
 use crate::error::{Error, Result};
 use crate::glob::Glob;
 use crate::namespace::DATABASES;
@@ -66,12 +66,12 @@ fn describe(command: &Command) -> Reply {
     let key_positions = match command.kind {
         Kind::Key(_) => [1, 1, 1],
         Kind::EachKey { stride, .. } => [1, -1, stride as i64],
-        Kind::Keyspace(KeyspaceCommand::Rename) => [1, 2, 1],
+        Kind::Keys { stride, count, .. } => [1, count.map_or(-1, |count| count as i64), stride as i64],
         Kind::Control(Control::Watch) => [1, -1, 1],
         _ => [0, 0, 0],
     };
     let flag = match command.kind {
-        Kind::Key(_) | Kind::EachKey { .. } | Kind::Keyspace(_) => {
+        Kind::Key(_) | Kind::EachKey { .. } | Kind::Keys { .. } | Kind::Keyspace(_) => {
             Some(if command.writes() { "write" } else { "readonly" })
         }
         Kind::Script { .. } => Some("movablekeys"),

@@ -29,7 +29,7 @@ impl Set {
         Ok(Set { stored: value::encode_string(string.clone())?, ..Set::default() })
     }
 
-    pub(super) fn is_blind(&self) -> bool {
+    pub(crate) fn is_blind(&self) -> bool {
         !(self.if_absent || self.if_present || self.returns_old || self.keeps_expiry)
     }
 

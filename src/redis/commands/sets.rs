@@ -11,6 +11,7 @@ use crate::collection::{Collection, Splice};
 use crate::error::Result;
 use crate::resp::Reply;
 use crate::value::Type;
+use crate::view::View;
 
 fn read_set(entry: &AtomicEntry) -> Result<Collection> {
     Collection::read(entry, Type::Set)
@@ -57,6 +58,39 @@ pub(super) fn smismember(entry: &AtomicEntry, members: &[Bytes]) -> Result<Reply
 
 pub(super) fn smembers(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
     Ok(Reply::Set(read_set(entry)?.names().map(Reply::Bulk).collect()))
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Operator {
+    Union,
+    Intersection,
+    Difference,
+}
+
+/// The first set, combined with each of the others.
+fn combined(view: &mut View, names: &[Bytes], operator: Operator) -> Result<BTreeSet<Bytes>> {
+    let mut members = BTreeSet::from_iter(read_set(view.entry(&names[0])?)?.names());
+    for name in BTreeSet::from_iter(&names[1..]) {
+        let other = read_set(view.entry(name)?)?;
+        match operator {
+            Operator::Union => members.extend(other.names()),
+            Operator::Intersection => members.retain(|member| search(&other, member).is_ok()),
+            Operator::Difference => other.names().for_each(|member| _ = members.remove(&member)),
+        }
+    }
+    Ok(members)
+}
+
+pub(super) fn combine(view: &mut View, names: &[Bytes], operator: Operator) -> Result<Reply> {
+    Ok(Reply::Set(combined(view, names, operator)?.into_iter().map(Reply::Bulk).collect()))
+}
+
+pub(super) fn store(view: &mut View, names: &[Bytes], operator: Operator) -> Result<Reply> {
+    let members = Vec::from_iter(combined(view, &names[1..], operator)?);
+    let target = view.target(&names[0])?;
+    let mut result = target.clone();
+    result.delete();
+    sadd(&mut result, &members).inspect(|_| *target = result)
 }
 
 pub(super) fn sscan(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {

@@ -3,22 +3,17 @@
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
-use super::arguments::{integer, keyword};
+use super::arguments::{groups, integer, keyword};
 use super::expiry::{self, ExpiryOption};
 use super::long_double::LongDouble;
 use crate::error::{Error, Result};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::resp::Reply;
 use crate::value::{read_string, write_string};
+use crate::view::View;
 
 pub(super) fn get(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
     Ok(read_string(entry)?.into())
-}
-
-/// Unlike `GET`, treats a key of another type as absent.
-pub(super) fn mget(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    get(entry, arguments)
-        .or_else(|error| if error == Error::WRONG_TYPE { Ok(Reply::Null) } else { Err(error) })
 }
 
 pub(super) fn setnx(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
@@ -27,6 +22,17 @@ pub(super) fn setnx(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Repl
         write_string(entry, arguments[0].clone())?;
     }
     Ok(is_absent.into())
+}
+
+pub(super) fn msetnx(view: &mut View, arguments: &[Bytes]) -> Result<Reply> {
+    let (pairs, mut are_absent) = (groups(arguments, 2, "msetnx")?, true);
+    for pair in pairs.clone() {
+        are_absent &= view.entry(&pair[0])?.value().is_none();
+    }
+    for pair in pairs.filter(|_| are_absent) {
+        write_string(view.entry(&pair[0])?, pair[1].clone())?;
+    }
+    Ok(are_absent.into())
 }
 
 pub(super) fn getdel(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {

@@ -1,19 +1,36 @@
 //! The name, arity and implementation of every command.
 
+use bytes::Bytes;
+
 use super::Action::{Delete, Read, Set, Write};
 use super::Kind::{EachKey, Key, Keyspace, Local, Script, Stateless};
 use super::expiry::TimeFormat::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::lists::End::{Left, Right};
+use super::sets::Operator::{Difference, Intersection, Union};
 use super::sorted_sets::By::{Lex, Rank, Score};
 use super::sorted_sets::Order::{Ascending, Descending};
 use super::{
     Combine, Command, Control, KeyspaceCommand, Kind, ScriptForm, connection, expiry, hashes, info, keys,
-    lists, server, set, sets, sorted_sets, strings,
+    lists, moves, server, set, sets, sorted_sets, strings,
 };
+use crate::error::Result;
 use crate::resp::Reply;
+use crate::view::View;
 
 const fn command(name: &'static str, arity: i64, kind: Kind) -> Command {
     Command { name, arity, kind }
+}
+
+type OnView = fn(&mut View, &[Bytes]) -> Result<Reply>;
+
+/// A write whose first two arguments are keys.
+const fn on_pair(run: OnView) -> Kind {
+    Kind::Keys { run, stride: 1, count: Some(2), writes: true }
+}
+
+/// A command whose arguments are all keys.
+const fn on_all(writes: bool, run: OnView) -> Kind {
+    Kind::Keys { run, stride: 1, count: None, writes }
 }
 
 /// Searched in order, so the most frequent commands come first.
@@ -36,16 +53,18 @@ pub(super) static COMMANDS: &[Command] = &[
     command("append", 3, Key(Write(strings::append))),
     command("getrange", 4, Key(Read(strings::getrange))),
     command("setrange", 4, Key(Write(strings::setrange))),
-    command("mget", -2, EachKey { action: Read(strings::mget), stride: 1, combine: Combine::Array }),
+    command("mget", -2, EachKey { action: Read(strings::get), stride: 1, combine: Combine::Array }),
     command("mset", -3, EachKey { action: Set(set::set), stride: 2, combine: Combine::Last }),
-    command("msetnx", -3, EachKey { action: Write(strings::setnx), stride: 2, combine: Combine::OnlyKey }),
+    command("msetnx", -3, Kind::Keys { run: strings::msetnx, stride: 2, count: None, writes: true }),
     // Keys.
-    command("del", -2, EachKey { action: Delete(keys::del), stride: 1, combine: Combine::Count }),
-    command("unlink", -2, EachKey { action: Delete(keys::del), stride: 1, combine: Combine::Count }),
-    command("exists", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Count }),
-    command("touch", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Count }),
+    command("del", -2, EachKey { action: Delete(keys::del), stride: 1, combine: Combine::Sum }),
+    command("unlink", -2, EachKey { action: Delete(keys::del), stride: 1, combine: Combine::Sum }),
+    command("exists", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Sum }),
+    command("touch", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Sum }),
     command("type", 2, Key(Read(keys::type_of))),
-    command("rename", 3, Keyspace(KeyspaceCommand::Rename)),
+    command("rename", 3, on_pair(moves::rename)),
+    command("renamenx", 3, on_pair(moves::renamenx)),
+    command("copy", -3, on_pair(moves::copy)),
     command("scan", -2, Keyspace(KeyspaceCommand::Scan)),
     command("keys", 2, Keyspace(KeyspaceCommand::Keys)),
     command("dbsize", 1, Keyspace(KeyspaceCommand::DbSize)),
@@ -99,6 +118,13 @@ pub(super) static COMMANDS: &[Command] = &[
     command("smembers", 2, Key(Read(sets::smembers))),
     command("sscan", -3, Key(Read(sets::sscan))),
     command("srandmember", -2, Key(Read(sets::srandmember))),
+    command("smove", 4, on_pair(moves::smove)),
+    command("sunion", -2, on_all(false, |view, names| sets::combine(view, names, Union))),
+    command("sunionstore", -3, on_all(true, |view, names| sets::store(view, names, Union))),
+    command("sinter", -2, on_all(false, |view, names| sets::combine(view, names, Intersection))),
+    command("sinterstore", -3, on_all(true, |view, names| sets::store(view, names, Intersection))),
+    command("sdiff", -2, on_all(false, |view, names| sets::combine(view, names, Difference))),
+    command("sdiffstore", -3, on_all(true, |view, names| sets::store(view, names, Difference))),
     // Sorted sets.
     command("zadd", -4, Key(Write(sorted_sets::zadd))),
     command("zincrby", 4, Key(Write(sorted_sets::zincrby))),
@@ -150,6 +176,8 @@ pub(super) static COMMANDS: &[Command] = &[
     command("lindex", 3, Key(Read(lists::lindex))),
     command("lrange", 4, Key(Read(lists::lrange))),
     command("lpos", -3, Key(Read(lists::lpos))),
+    command("lmove", 5, on_pair(moves::lmove)),
+    command("rpoplpush", 3, on_pair(|view, names| moves::move_element(view, names, Right, Left))),
     // The connection and the gateway.
     command("ping", -1, Stateless(connection::ping)),
     command("echo", 2, Stateless(connection::echo)),

@@ -2,7 +2,6 @@
 //! refusal is also counted and logged.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -22,8 +21,9 @@ pub(crate) enum Unsupported {
     Blocking,
     Streams,
     PubSub,
+    /// A command that combines keys in a way that the gateway lacks, or that lists keys in a transaction.
     SeveralKeys,
-    /// A script that declares several keys, or uses any that it has not declared.
+    /// A script that lists keys.
     ScriptKeys,
     /// See [`Allowed`].
     NonAtomic,
@@ -48,9 +48,8 @@ const FEATURES: &[(Unsupported, &str, &str)] = &[
     ),
     (
         SeveralKeys,
-        "atomic operations on several keys",
-        "COPY LMOVE LMPOP MOVE RENAMENX RPOPLPUSH SDIFF SDIFFSTORE SINTER SINTERCARD SINTERSTORE SMOVE SORT \
-         SORT_RO SUNION SUNIONSTORE SWAPDB ZDIFF ZDIFFSTORE ZINTER ZINTERCARD ZINTERSTORE ZMPOP ZRANGESTORE \
+        "this way to combine keys",
+        "LMPOP MOVE SINTERCARD SORT SORT_RO SWAPDB ZDIFF ZDIFFSTORE ZINTER ZINTERCARD ZINTERSTORE ZMPOP ZRANGESTORE \
          ZUNION ZUNIONSTORE",
     ),
     (Cluster, "Redis Cluster or Sentinel; connect as to a standalone server", "CLUSTER SENTINEL"),
@@ -100,12 +99,6 @@ impl Unsupported {
                 "refused an unsupported Redis command; check that the application does not depend on it"
             );
         }
-    }
-
-    /// Reports the refusal of a command that would have to be atomic across keys, and returns its error.
-    pub(crate) fn across_keys(self, command: &str, rule: impl Display) -> Error {
-        self.report(command);
-        Error::generic(format!("{rule}: Starling has no atomic operations on several keys"))
     }
 }
 

@@ -53,11 +53,6 @@ impl KeyOrder {
         self.commands.insert(number, Queued { names, blocked });
     }
 
-    /// Whether a command with these keys would run after all unfinished commands, and they too one by one.
-    pub(super) fn would_run_last(&self, names: &Names) -> bool {
-        self.queues.is_empty() || (names.0.len() == 1 && self.queues.keys().eq(&names.0))
-    }
-
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }

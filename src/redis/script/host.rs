@@ -5,38 +5,39 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use mlua::{AppDataRef, IntoLua, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
-use starling_client::{AtomicEntry, Role};
+use starling_client::{Role, Scope};
 
 use super::budget::Budget;
 use super::cache::sha1_hex;
 use super::{Invocation, convert, json, pattern};
-use crate::access::check_role;
-use crate::commands::{Command, Kind, REDIS_VERSION, Unsupported};
+use crate::access::{check_role, check_scope};
+use crate::commands::{Command, Kind, REDIS_VERSION};
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request};
+use crate::view::View;
 
 /// The only way that Lua 5.1's `pcall` reports a failed allocation.
 const OUT_OF_MEMORY: &str = "not enough memory";
 
 pub(super) struct Run {
     pub(super) budget: Budget,
-    pub(super) entry: RefCell<AtomicEntry>,
+    pub(super) view: RefCell<View>,
     /// Whether a call was refused because of its keys.
-    pub(super) has_crossed_keys: Cell<bool>,
-    key_name: Option<Bytes>,
+    pub(super) has_refused_keys: Cell<bool>,
     role: Role,
+    scope: Scope,
     is_read_only: bool,
     random_state: Cell<u64>,
 }
 
 impl Run {
-    pub(super) fn new(invocation: &Invocation, entry: AtomicEntry) -> Run {
+    pub(super) fn new(invocation: &Invocation, view: View) -> Run {
         Run {
             budget: Budget::new(),
-            entry: RefCell::new(entry),
-            has_crossed_keys: Cell::new(false),
-            key_name: invocation.key_name().cloned(),
+            view: RefCell::new(view),
+            has_refused_keys: Cell::new(false),
             role: invocation.role,
+            scope: invocation.scope.clone(),
             is_read_only: invocation.is_read_only,
             random_state: Cell::new(invocation.seed),
         }
@@ -53,34 +54,13 @@ impl Run {
         if self.is_read_only && command.writes() {
             return Err(Error::generic("Write commands are not allowed from read-only scripts."));
         }
-        let (entry, arguments) = (&mut *self.entry.borrow_mut(), &request.arguments);
-        match command.kind {
-            Kind::Key(action) => {
-                self.check_key(&arguments[0])?;
-                action.apply(entry, &arguments[1..])
-            }
-            Kind::EachKey { action, stride, combine } => {
-                command.key_names(arguments).try_for_each(|name| self.check_key(name))?;
-                let groups = combine.split(arguments, stride, command.name)?;
-                combine.apply(groups.map(|group| action.apply(entry, &group[1..])))
-            }
-            Kind::Stateless(run) => run(entry.now(), arguments),
-            kind => {
-                let uses_keys = matches!(kind, Kind::Keyspace(_));
-                self.has_crossed_keys.set(uses_keys || self.has_crossed_keys.get());
-                let feature = if uses_keys { Unsupported::ScriptKeys } else { Unsupported::Other };
-                feature.report(command.name);
-                Err(Error::generic(format!("the '{}' command is not allowed in a script", command.name)))
-            }
+        let (view, arguments) = (&mut *self.view.borrow_mut(), &request.arguments);
+        let in_scope = |name| check_scope(&self.scope, &view.database.namespace, name);
+        let checked = command.key_names(arguments).try_for_each(in_scope);
+        if checked.is_err() || matches!(command.kind, Kind::Keyspace(_)) {
+            self.has_refused_keys.set(true);
         }
-    }
-
-    fn check_key(&self, name: &Bytes) -> Result<()> {
-        if self.key_name.as_ref() == Some(name) {
-            return Ok(());
-        }
-        self.has_crossed_keys.set(true);
-        Err(Unsupported::ScriptKeys.across_keys("eval", "a script can use only the key in KEYS[1]"))
+        checked.and_then(|()| command.apply(view, arguments))
     }
 }
 

@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, VmState};
-use starling_client::AtomicEntry;
 
 use super::budget::CHECK_INTERVAL;
 use super::cache::Script;
@@ -16,6 +15,7 @@ use super::{Invocation, convert};
 use crate::error::{Error, Result};
 use crate::limits::{CACHED_SCRIPTS_MAX, SCRIPT_MEMORY_BYTES_MAX};
 use crate::resp::Reply;
+use crate::view::View;
 
 /// An interpreter is replaced once its heap is larger than this, so that garbage from earlier runs takes
 /// little of a script's memory.
@@ -38,8 +38,8 @@ pub(super) fn check_syntax(script: &Script) -> Result<()> {
         .map_err(|cause| Error::generic(format!("Error compiling script (new function): {cause}")))
 }
 
-pub(super) fn run(invocation: &Invocation, entry: &mut AtomicEntry) -> Result<Reply> {
-    with_interpreter(|interpreter| interpreter.run(invocation, entry))
+pub(super) fn run(invocation: &Invocation, view: &mut View) -> Result<Reply> {
+    with_interpreter(|interpreter| interpreter.run(invocation, view))
         .map_err(|cause| Error::generic(format!("the script was stopped and changed nothing: {cause}")))
 }
 
@@ -79,10 +79,23 @@ impl Interpreter {
         Ok(function)
     }
 
-    fn run(&mut self, invocation: &Invocation, entry: &mut AtomicEntry) -> mlua::Result<Reply> {
+    fn run(&mut self, invocation: &Invocation, view: &mut View) -> mlua::Result<Reply> {
         let script = self.compile(&invocation.script)?;
-        self.lua.set_app_data(Run::new(invocation, entry.clone()));
+        self.lua.set_app_data(Run::new(invocation, std::mem::take(view)));
         let run = Run::current(&self.lua);
+        let next_seed = fastrand::u64(..);
+        fastrand::seed(invocation.seed);
+        let result = self.call(script, invocation, &run);
+        fastrand::seed(next_seed);
+        *view = run.view.take();
+        // Redis would have run the whole script, so its first half must not take effect alone.
+        if run.has_refused_keys.get() && matches!(result, Ok(Reply::Error(_))) {
+            view.discard_draft();
+        }
+        result
+    }
+
+    fn call(&self, script: Function, invocation: &Invocation, run: &Run) -> mlua::Result<Reply> {
         let array = |words: &[Bytes]| {
             let table = self.lua.create_table()?;
             for word in words {
@@ -92,12 +105,7 @@ impl Interpreter {
             mlua::Result::Ok(table)
         };
         let result = self.sandbox.call((script, array(&invocation.keys)?, array(&invocation.arguments)?))?;
-        let reply = convert::to_reply(&result, &run.budget, 0)?;
-        // Redis would have run the whole script, so its first half must not take effect alone.
-        if !(run.has_crossed_keys.get() && matches!(reply, Reply::Error(_))) {
-            std::mem::swap(entry, &mut run.entry.borrow_mut());
-        }
-        Ok(reply)
+        convert::to_reply(&result, &run.budget, 0)
     }
 }
 

@@ -3,7 +3,7 @@
 use mlua::Lua;
 use proptest::prelude::*;
 use proptest::sample::select;
-use starling_client::WallTime;
+use starling_client::{AtomicEntry, Entries, WallTime};
 
 use super::*;
 use crate::limits::{CACHED_SCRIPTS_MAX, SCRIPT_BYTES_MAX};
@@ -11,13 +11,20 @@ use crate::limits::{CACHED_SCRIPTS_MAX, SCRIPT_BYTES_MAX};
 fn invocation(source: &str, arguments: &[&str]) -> Invocation {
     let words = [&[source, "1", "key"], arguments].concat();
     let words: Vec<Bytes> = words.into_iter().map(|word| word.to_owned().into()).collect();
-    Invocation::parse(&ScriptCache::default(), ScriptForm::default(), &words, Role::Writer).unwrap()
+    let access = Access { name: String::new(), role: Role::Writer, scope: Scope::default() };
+    Invocation::parse(&ScriptCache::default(), ScriptForm::default(), &words, access).unwrap()
 }
 
 /// Runs a script on an absent key, and returns the reply and the key's new value.
 fn run(invocation: &Invocation) -> (Reply, Option<Bytes>) {
-    let mut entry = AtomicEntry::new(None, None, WallTime(1_000));
-    (invocation.run(&mut entry).into(), entry.value().cloned())
+    let mut view = view();
+    let result = invocation.run(&mut view).inspect(|_| view.keep_draft());
+    (result.into(), view.entries["key"].value().cloned())
+}
+
+fn view() -> View {
+    let now = WallTime(1_000);
+    View::new(Entries::from_iter([("key", AtomicEntry::new(None, None, now))]), now)
 }
 
 fn eval(source: &str) -> Reply {
@@ -115,11 +122,28 @@ fn rerun_gives_the_same_result_but_a_new_call_has_new_random_numbers() {
 }
 
 #[test]
-fn scripts_are_confined_to_their_key_and_their_role() {
-    for call in ["'get', 'other'", "'mset', KEYS[1], 1, 'other', 2", "'flushall'", "'select', 1"] {
-        let (reply, value) = run(&invocation(&format!("redis.call({call})"), &[]));
+fn one_run_finds_all_independent_keys_that_were_not_fetched() {
+    let mut view = view();
+    invocation("for i = 1, 3 do redis.call('incr', 'k' .. i) end", &[]).run(&mut view).unwrap();
+    assert!(view.is_incomplete && view.touched.iter().eq(["k1", "k2", "k3"]));
+}
+
+#[test]
+fn rerun_draws_the_same_members() {
+    let script = "for i = 1, 500 do redis.call('sadd', KEYS[1], i) end return redis.call('spop', KEYS[1], 5)";
+    let first = invocation(script, &[]);
+    assert_eq!(run(&first), run(&first));
+    assert_ne!(run(&first), run(&invocation(script, &[])));
+}
+
+#[test]
+fn scripts_are_confined_to_named_keys_and_their_role() {
+    for call in ["'keys', '*'", "'flushall'"] {
+        let (reply, value) =
+            run(&invocation(&format!("redis.call('incr', KEYS[1]) redis.call({call})"), &[]));
         assert!(is_error(&reply, "a script") && value.is_none(), "{call}: {reply:?}");
     }
+    assert!(is_error(&eval("redis.call('select', 1)"), "a script"));
     let as_reader = Invocation { role: Role::Reader, ..invocation("redis.call('incr', KEYS[1])", &[]) };
     assert!(is_error(&run(&as_reader).0, "NOPERM"));
 }

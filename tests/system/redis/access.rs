@@ -57,7 +57,7 @@ fn limited_token_reads_lists_and_flushes_only_its_prefixes() {
                 Vec::from_iter(["token", "add", "--file", &file].into_iter().chain(flags.split(' ')));
             format!("AUTH {}", place.run(&arguments).ok().out.trim())
         });
-    let gateway = Gateway::start(&lab, &["--tokens", &file, "--prefix", "app/", "--allow-non-atomic"]);
+    let gateway = Gateway::start(&lab, &["--tokens", &file, "--prefix", "app/"]);
     let [mut owner, mut tenant] = [(); 2].map(|()| gateway.connect());
     owner.check(&format!("{unlimited}; MSET a:1 v c:1 v x v"), "+OK");
     tenant.check(&format!("{limited}; MSET b:1 v b:2 v d: v"), "+OK");
@@ -68,10 +68,13 @@ fn limited_token_reads_lists_and_flushes_only_its_prefixes() {
         "RENAME b:1 a:1",
         "RENAME a:1 b:1",
         "WATCH a:1",
-        "EVAL 'return 1' 1 a:1",
+        "COPY b:1 a:1",
+        "SUNIONSTORE b:3 a:1",
+        "EVAL \"redis.call('set', 'b:3', 1) return redis.call('get', KEYS[1])\" 1 a:1",
     ] {
         tenant.check(command, "-NOPERM");
     }
+    tenant.check("EVAL \"return redis.call('get', 'b:1') .. KEYS[1]\" 1 a:1", "\"va:1\"");
     tenant.check("WATCH a:1; MULTI; DEL b:1; EXEC", "-EXECABORT");
     tenant.check("MULTI; DEL a:1; EXEC", "-EXECABORT");
     tenant.check(&format!("MULTI; {unlimited}; EXEC"), "-EXECABORT");

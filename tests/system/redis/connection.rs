@@ -131,6 +131,14 @@ impl Connection {
         self.receive()
     }
 
+    #[track_caller]
+    pub(super) fn check_call(&mut self, words: &[String], start_of_reply: &str) -> String {
+        self.send(encode(words));
+        let reply = self.receive().to_string();
+        assert!(reply.starts_with(start_of_reply), "{}: expected {start_of_reply}, got {reply}", words[0]);
+        reply
+    }
+
     /// Runs an inline command.
     pub(super) fn run(&mut self, line: &str) -> Reply {
         self.send(format!("{line}\r\n"));

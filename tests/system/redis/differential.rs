@@ -89,7 +89,8 @@ fn normalize(command: &str, reply: Reply) -> Reply {
                 "eval" | "eval_ro" => {
                     items = items.into_iter().map(|item| normalize(command, item)).collect()
                 }
-                "keys" | "smembers" | "spop" | "srandmember" | "zrandmember" | "hrandfield" => items.sort(),
+                "keys" | "sunion" | "sinter" | "sdiff" | "smembers" | "spop" | "srandmember"
+                | "zrandmember" | "hrandfield" => items.sort(),
                 "sscan" => items[1] = normalize("keys", items[1].clone()),
                 "time" => items.fill(Reply::Bulk(Vec::new())),
                 // The server's name, version and modules, and the connection's id.
@@ -161,8 +162,7 @@ fn random_float(rng: &mut Rng) -> String {
 fn compare_with_valkey(pipelines: &str, seed: u64) {
     let Some(valkey) = Valkey::start() else { return };
     let lab = TestLab::start(1);
-    let gateway =
-        Gateway::start(&lab, &["--pipelines", pipelines, "--allow-non-atomic", "--allow-full-flush"]);
+    let gateway = Gateway::start(&lab, &["--pipelines", pipelines, "--allow-full-flush"]);
     let mut pair = Pair::new(&gateway, &valkey);
 
     let supported = Vec::from_iter(gateway.connect().run("COMMAND LIST").items().iter().map(Reply::text));

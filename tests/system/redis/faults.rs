@@ -54,21 +54,21 @@ fn three_gateways_count_exactly_while_the_first_replica_is_killed() {
 #[test]
 fn without_a_majority_commands_fail_and_the_connection_stays_open() {
     let lab = TestLab::start(3);
-    let gateway = Gateway::start(&lab, &["--deadline", "1s", "--allow-non-atomic"]);
+    let gateway = Gateway::start(&lab, &["--deadline", "1s"]);
     let mut redis = gateway.connect();
     eventually("a write succeeds", || redis.run("SET k 1").to_string() == "+OK");
     lab.command("pause n2,n3").ok();
     let reply = redis.run("SET k 2").to_string();
     assert!(reply.starts_with("-UNKNOWN ") || reply.starts_with("-TRYAGAIN "), "{reply}");
     redis.check("GET k; STRLEN k", "-TRYAGAIN ");
-    redis.check("MSET a 1 b 2", "-UNKNOWN some of the keys may have changed");
+    redis.check("MSET a 1 b 2", "-TRYAGAIN ");
     redis.check("WATCH k; MULTI; SET k 3; EXEC", "*-1");
     lab.command("resume n2,n3").ok();
     eventually("the same connection works again", || redis.run("EXISTS k").integer() == Some(1));
 }
 
 #[test]
-fn failed_watch_aborts_only_a_transaction_on_its_key_and_like_a_conflict() {
+fn failed_watch_aborts_the_next_transaction_like_a_conflict() {
     let lab = TestLab::start(3);
     let gateway = Gateway::start(&lab, &["--deadline", "2s"]);
     let mut connections = [(); 5].map(|()| gateway.connect());
@@ -86,8 +86,8 @@ fn failed_watch_aborts_only_a_transaction_on_its_key_and_like_a_conflict() {
     same_key.check("MULTI; SET k 1; EXEC", "*-1");
     watches_again.check("WATCH k; MULTI; SET k 1; EXEC", "*-1");
     watches_again.check("WATCH k; MULTI; INCR k; EXEC", "*[:1]");
-    other_key.check("MULTI; INCR other; EXEC", "*[:1]");
-    other_watch.check("WATCH other; MULTI; INCR other; EXEC", "*[:2]");
+    other_key.check("MULTI; INCR other; EXEC", "*-1");
+    other_watch.check("UNWATCH; WATCH other; MULTI; INCR other; EXEC", "*[:1]");
 }
 
 #[test]

@@ -101,12 +101,28 @@ const UNORDERED: &[&str] = &[
     "ZADD one-score $score m",
     "ZRANDMEMBER one-score -2|-2,WITHSCORES?",
     "HRANDFIELD floats -2|-2,WITHVALUES?",
+    "SUNION|SINTER|SDIFF $set $set? $set?",
+];
+
+/// Commands on several keys, which both a transaction and a script may contain.
+const ON_SEVERAL_KEYS: &[&str] = &[
+    "MGET|EXISTS|DEL|UNLINK $any $any $any?",
+    "MSET|MSETNX $other $value $other $value?",
+    "RENAME|RENAMENX $any $other",
+    "COPY $any $other DB,0|DB,1|DB,16|DB,x|DB|x? REPLACE?",
+    "RPUSH $list $member $member?",
+    "LMOVE $list $list LEFT|right|x LEFT|RIGHT",
+    "RPOPLPUSH $list $list",
+    "LRANGE $list 0 -1",
+    "SADD $set $member $member?",
+    "SMOVE $set $set $member",
+    "SUNIONSTORE|SINTERSTORE|SDIFFSTORE $set $set $set? $set?",
+    "SMISMEMBER $set a b c d ab 7",
+    "PEXPIREAT $any 4000000000000",
 ];
 
 /// Further commands that a transaction may contain.
 const QUEUEABLE: &[&str] = &[
-    "MGET|EXISTS|DEL|UNLINK $other $other $other?",
-    "MSET $other $value $other $value?",
     // On a key of their own these sums are exact, so they do not depend on Valkey's CPU.
     "INCRBYFLOAT float 0.5|-1.25|3|2e2|inf|nan|x",
     "HINCRBYFLOAT floats f 0.5|-1.25|3|2e2|inf|nan|x",
@@ -120,7 +136,6 @@ const QUEUEABLE: &[&str] = &[
 
 const OTHERS: &[&str] = &[
     "TTL|PTTL|EXPIRETIME|PEXPIRETIME $key",
-    "RENAME $other $other",
     "KEYS $glob",
     "DBSIZE",
     "SCAN x|0,COUNT,0|0,COUNT,x|0,MATCH",
@@ -154,16 +169,19 @@ impl Generator {
         let is_usual = group == ON_EQUAL_SCORES || self.rng.chance(850);
         self.key = self.word(if is_usual { usual_key } else { "$other" });
         let mut commands = Vec::new();
-        match self.rng.below(11) {
+        match self.rng.below(16) {
             0 => {
                 commands.push(self.command(&["MULTI"]));
-                commands.extend(self.some(&[group, QUEUEABLE, QUEUEABLE, &["GET"]].concat()));
+                commands
+                    .extend(self.some(&[group, QUEUEABLE, QUEUEABLE, ON_SEVERAL_KEYS, &["GET"]].concat()));
                 commands.push(self.command(&["EXEC|EXEC|EXEC|DISCARD"]));
             }
             1 if group == ON_STRINGS_AND_HASHES => {
                 let between = "GET,$key|SET,$other,1|DEL,$key|INCR,$key|SETNX,$key,1|PERSIST,$key|UNWATCH";
-                commands.extend(["WATCH $key", between, "MULTI"].map(|template| self.command(&[template])));
-                commands.extend(self.some(group));
+                commands.extend(
+                    ["WATCH $key $other?", between, "MULTI"].map(|template| self.command(&[template])),
+                );
+                commands.extend(self.some(&[group, ON_SEVERAL_KEYS].concat()));
                 commands.push(self.command(&["EXEC"]));
             }
             2 => {
@@ -173,9 +191,17 @@ impl Generator {
             }
             3 | 4 => commands = self.some(&[QUEUEABLE, OTHERS].concat()),
             5 => commands = self.some(UNORDERED),
+            6 | 7 => commands = self.some(ON_SEVERAL_KEYS),
+            // A script whose keys are all undeclared.
+            8 => {
+                let eval = vec!["EVAL".into(), self.pick(CALLING_SCRIPTS).into(), "0".into()];
+                commands.push([eval, self.command(ON_SEVERAL_KEYS)].concat());
+            }
+            // Long enough to run as a batch.
+            9 => commands = (0..3).flat_map(|_| self.some(&[group, ON_SEVERAL_KEYS].concat())).collect(),
             _ => commands = self.some(group),
         }
-        commands.push(self.command(&["PTTL|PEXPIRETIME $key"]));
+        commands.push(self.command(&["PTTL|PEXPIRETIME $key|$key|$any"]));
         commands
     }
 
@@ -199,6 +225,9 @@ impl Generator {
         let alternatives: &[u8] = match word {
             "$key" => return self.key.clone(),
             "$other" => b"a|b|ab|\xff\r\n||a\0redis-db:01",
+            "$any" => b"a|b|ab|list|list2|set|set2",
+            "$list" => b"list|list|list2|list2|a",
+            "$set" => b"set|set|set2|set2|set3|b",
             "$value" => b"1|-7|41|007||text|\0\xfe\r\n|a 0123456789abcdef|\xff\xc0starling-redis\x01h\0",
             "$field" => b"f|g|h|",
             "$member" => b"a|b|c|d|ab|7||\xff\0",

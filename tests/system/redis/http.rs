@@ -49,6 +49,66 @@ fn requests_survive_a_killed_node_and_readiness_follows_the_cluster() {
 }
 
 #[test]
+fn transaction_is_all_or_nothing_and_counts_once() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &["--http", "127.0.0.1:0", "--prefix", "app/"]);
+    let post = |headers: &[&str], body: Value| {
+        let response = gateway.send("POST /v1/transaction", headers, &body.to_string()).rest();
+        (
+            response[9..12].parse::<u16>().unwrap(),
+            serde_json::from_str::<Value>(response.split_once("\r\n\r\n").unwrap().1).unwrap(),
+        )
+    };
+    let millis = format!("{:012x}", lab.client().node_time().0);
+    let once = format!("Idempotency-Key: {}-{}-7000-8000-000000000001", &millis[..8], &millis[8..]);
+    let then = json!([{"op": "set", "key": "a", "value": "x"}, {"op": "increment", "key": "n", "by": 5}]);
+    let sign_up = json!({"if": [{"key": "a", "absent": true}], "then": then});
+    let results = json!([{"key": "a"}, {"key": "n", "value": 5}]);
+    assert_eq!(post(&[&once], sign_up.clone()), (200, json!({"outcome": "committed", "results": results})));
+    assert_eq!(post(&[&once], sign_up.clone()), (200, json!({"outcome": "committed"})));
+    assert_eq!(post(&[&once], json!({"then": then})).0, 422);
+
+    let (status, failed) = post(&[], sign_up);
+    let version = &gateway.json("GET /v1/entry?key=a", "")["version"];
+    assert_eq!(
+        (status, &failed["compared"]),
+        (412, &json!([{"key": "a", "values": ["x"], "version": version}]))
+    );
+    let many = Vec::from_iter((0..10_001).map(|key| json!({"op": "delete", "key": key.to_string()})));
+    for (then, status) in [
+        (json!([{"op": "delete", "key": "n"}, {"op": "increment", "key": "a"}]), 409),
+        (json!([{"op": "delete", "key": "n"}, {"op": "delete", "key": ""}]), 400),
+        (json!(many), 413),
+    ] {
+        assert_eq!(post(&[], json!({"then": then})).0, status);
+    }
+    let listed = gateway.json("GET /v1/keys?consistent&values", "");
+    assert_eq!([&listed["keys"], &listed["entries"][1]["values"]], [&json!(["a", "n"]), &json!(["5"])]);
+    let write = r#"{"operations":[{"op":"delete","key":"a"}]}"#;
+    assert!(gateway.send("POST /v1/batch?consistent", &[], write).rest().contains("can only get"));
+}
+
+#[test]
+fn transactions_and_consistent_reads_check_every_key_against_the_token() {
+    let (lab, place) = (TestLab::start(1), Place::new());
+    let file = place.text("tokens");
+    let token = place.run(&["token", "add", "shop", "--prefix", "shop/", "--file", &file]).ok().out;
+    let gateway = Gateway::start(&lab, &["--http", "127.0.0.1:0", "--tokens", &file]);
+    let bearer = format!("Authorization: Bearer {}", token.trim());
+    let gets = r#"[{"op":"get","key":"shop/a"},{"op":"get","key":"bank/a"}]"#;
+    for (request, body) in [
+        ("POST /v1/transaction", format!(r#"{{"then":{gets}}}"#)),
+        (
+            "POST /v1/transaction",
+            r#"{"if":[{"key":"bank/a","value":""}],"then":[{"op":"get","key":"shop/a"}]}"#.into(),
+        ),
+        ("POST /v1/batch?consistent", format!(r#"{{"operations":{gets}}}"#)),
+    ] {
+        assert!(gateway.send(request, &[&bearer], &body).rest().starts_with("HTTP/1.0 403"), "{body}");
+    }
+}
+
+#[test]
 fn prefix_is_added_to_requests_and_removed_from_responses() {
     let lab = TestLab::start(1);
     for key in ["a", "app/", "k1"] {

@@ -3,6 +3,7 @@
 use starling::client::Authority;
 
 use super::connection::{Connection, Reply, encode};
+use super::transactions::allows_non_atomic;
 use crate::lab::poll;
 use crate::program::{Node, Place, eventually, free_address, signal};
 
@@ -74,16 +75,16 @@ fn nodes_share_keys_and_answer_received_commands_before_they_stop() {
 
 #[test]
 fn settings_allow_non_atomic_commands_and_a_full_flush() {
-    for (settings, flags, [mset, flush]) in [
-        ("", &[][..], ["-ERR", "-ERR"]),
-        ("allow_non_atomic = true", &[], ["+OK", "-ERR"]),
-        ("", &["--allow-full-flush"], ["-ERR", "+OK"]),
+    for (settings, flags, is_allowed, flush) in [
+        ("", &[][..], false, "-ERR"),
+        ("allow_non_atomic = true", &[], true, "-ERR"),
+        ("", &["--allow-full-flush"], false, "+OK"),
     ] {
         let place = Place::new();
         let config = place.write("node.toml", format!("[redis]\n{settings}").as_bytes());
         let node = RedisNode::start(&place, "n1", &[&["--config", &config], flags].concat());
         let mut redis = node.connect();
-        redis.check("MSET a 1 b 2", mset);
+        assert_eq!(allows_non_atomic(&mut redis), is_allowed);
         redis.check("FLUSHDB", flush);
     }
 }

@@ -65,9 +65,7 @@ fn redis_libraries_see_no_errors_while_a_node_is_killed_or_partitioned() {
         return;
     }
     let lab = TestLab::start(3);
-    // Django's `set_many` is a transaction on several keys.
-    let gateways = ["concurrent", "ordered"]
-        .map(|mode| Gateway::start(&lab, &["--pipelines", mode, "--allow-non-atomic"]));
+    let gateways = ["concurrent", "ordered"].map(|mode| Gateway::start(&lab, &["--pipelines", mode]));
     let start = |(program, file)| Workload::start(program, file, &gateways);
     let mut workloads = Vec::from_iter(programs.into_iter().flatten().map(start));
     wait_for_a_full_round(&mut workloads, "without faults");
@@ -93,7 +91,7 @@ fn run_recipes(language: &str, interpreter: &[&str]) {
     let expected = Vec::from_iter(program.lines().filter_map(|line| Some(line.split_once(" prints: ")?.1)));
     assert!(expected.len() >= 3, "{program}");
     let lab = TestLab::start(1);
-    let printed = lab.command("redis concurrent").ok().out;
+    let printed = lab.command("redis").ok().out;
     let (variable, url) = printed.lines().next().unwrap().split_once('=').unwrap();
     let mut command = Command::new(interpreter[0]);
     let ran = command

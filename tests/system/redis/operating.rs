@@ -84,12 +84,12 @@ fn unsupported_commands_are_counted_and_logged_even_if_a_script_hides_the_error(
     let lab = TestLab::start(1);
     let gateway = Gateway::start(&lab, &["--metrics", "127.0.0.1:0"]);
     let mut redis = gateway.connect();
-    redis.check("PUBLISH c 1; PUBLISH c 2; WATCH a b; hunter2; EVAL \"return 1\" 2 a b", "-ERR");
+    redis.check("PUBLISH c 1; PUBLISH c 2; SORT a; hunter2", "-ERR");
     redis.check("EVAL \"redis.pcall('scan', 0) return 1\" 0", ":1");
     let url = gateway.metrics_url.as_ref().unwrap();
     let metrics = ureq::get(url).call().unwrap().body_mut().read_to_string().unwrap();
     for (feature, count) in
-        [("pubsub", 2), ("several_keys", 1), ("script_keys", 2), ("other", 1), ("streams", 0)]
+        [("pubsub", 2), ("several_keys", 1), ("script_keys", 1), ("other", 1), ("streams", 0)]
     {
         let line = format!("starling_redis_unsupported_total{{feature=\"{feature}\"}} {count}");
         assert!(metrics.lines().any(|found| found == line), "{line} is not in {metrics}");

@@ -2,7 +2,6 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::time::Duration;
 
 use super::Gateway;
 use super::connection::Connection;
@@ -13,7 +12,7 @@ use crate::program::{PATIENCE, eventually, signal};
 const MODES: [&str; 2] = ["ordered", "concurrent"];
 
 /// Keys in a lab of four nodes that have a majority without n1 and n2, and keys that do not.
-fn keys_with_and_without_quorum(lab: &TestLab) -> (Vec<String>, Vec<String>) {
+pub(super) fn keys_with_and_without_quorum(lab: &TestLab) -> (Vec<String>, Vec<String>) {
     let client = lab.client();
     let survives = |node: &_| ["n3", "n4"].contains(&client.name_of(*node).unwrap().as_str());
     (0..200)
@@ -44,14 +43,10 @@ fn only_concurrent_commands_overtake_and_never_on_a_key_or_past_a_transaction() 
     for key in [in_order, blocked, after_select, queued] {
         assert_eq!(value_of(&mut observer, key), "$-1");
     }
-    // The time that a backlog must last before it is reported.
-    std::thread::sleep(Duration::from_secs(1));
     lab.command("resume n1,n2").ok();
-    eventually("the backlog is reported", || ordered.log().matches("--pipelines concurrent").count() == 1);
     let replies = [(); 6].map(|()| second.receive().to_string());
     assert_eq!(replies, [":1", "*[\"1\", $-1]", ":1", ":1", "+OK", ":1"]);
     assert_eq!([(); 4].map(|()| third.receive())[3].to_string(), "*[:1]");
-    assert!(!concurrent.log().contains("backlog"));
 }
 
 #[test]
@@ -66,7 +61,7 @@ fn keys_without_a_quorum_fail_at_once_and_invite_a_retry_only_at_the_end_of_the_
     });
     for (mode, live) in MODES.into_iter().zip(&live) {
         // Without failing at once, no reply would arrive before the test gives up.
-        let gateway = Gateway::start(&lab, &["--pipelines", mode, "--deadline", "1h", "--allow-non-atomic"]);
+        let gateway = Gateway::start(&lab, &["--pipelines", mode, "--deadline", "1h"]);
         let commands = Vec::from_iter(dead.iter().chain([live]).map(|key| format!("INCR {key}")));
         let mut replies = run_pipeline(&gateway.url, &commands, PATIENCE).unwrap();
         assert_eq!(replies.pop().unwrap(), ":1");
@@ -75,8 +70,8 @@ fn keys_without_a_quorum_fail_at_once_and_invite_a_retry_only_at_the_end_of_the_
         let (mut redis, dead) = (gateway.connect(), &dead[0]);
         redis.check(&format!("GET {dead}"), "-TRYAGAIN ");
         redis.check(&format!("MULTI; INCR {dead}; EXEC"), "-TRYAGAIN ");
-        redis.check(&format!("MULTI; INCR {dead}; INCR {live}"), "+QUEUED");
-        assert!(redis.run("EXEC").to_string().starts_with("*[-NOTAPPLIED "));
+        redis.check(&format!("MULTI; INCR {dead}; INCR {live}; EXEC"), "-TRYAGAIN ");
+        redis.check(&format!("GET {live}"), "\"1\"");
         let next = "*1\r\n$4\r\nPING\r\n";
         for arrived in 1..next.len() {
             redis.send(format!("INCR {dead}\r\n{}", &next[..arrived]));
@@ -98,9 +93,11 @@ fn commands_are_dropped_when_the_client_has_gone_but_not_when_it_has_only_stoppe
         let [gone, mut listening] = ["gone", "listening"].map(|name| {
             let mut stream = TcpStream::connect(&gateway.url["redis://".len()..]).unwrap();
             stream.set_read_timeout(Some(PATIENCE)).unwrap();
-            // Each command waits for the one before it, in both modes.
-            let commands =
-                format!("PING\r\nINCR {name}\r\n{}", format!("DEL {name}\r\nINCRBY {name} 5\r\n").repeat(3));
+            // A `DEL` of two keys shares no request with the commands around it.
+            let commands = format!(
+                "PING\r\nINCR {name}\r\n{}",
+                format!("DEL {name} other\r\nINCRBY {name} 5\r\n").repeat(2)
+            );
             stream.write_all(commands.as_bytes()).unwrap();
             stream.read_exact(&mut [0; 7]).unwrap();
             stream
@@ -110,7 +107,7 @@ fn commands_are_dropped_when_the_client_has_gone_but_not_when_it_has_only_stoppe
         signal(node, "-CONT");
         assert_eq!(
             io::read_to_string(&mut listening).unwrap(),
-            format!(":1\r\n{}", ":1\r\n:5\r\n".repeat(3))
+            format!(":1\r\n{}", ":1\r\n:5\r\n".repeat(2))
         );
         drop(listening);
         let mut redis = gateway.connect();

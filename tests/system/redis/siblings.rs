@@ -21,7 +21,7 @@ fn value_count(client: &Client, key: &str) -> usize {
 #[test]
 fn writes_that_follow_a_read_are_refused() {
     let lab = TestLab::start(1);
-    let gateway = Gateway::start(&lab, &["--allow-non-atomic"]);
+    let gateway = Gateway::start(&lab, &[]);
     let (mut redis, client) = (gateway.connect(), lab.client());
     put_siblings(&lab, "k");
     for commands in [
@@ -35,6 +35,8 @@ fn writes_that_follow_a_read_are_refused() {
         "GETEX k PXAT 1",
         "EXPIRE k 0 NX",
         "RENAME k other",
+        "WATCH k; MULTI; MSET other 1 k 3; EXEC",
+        "MULTI; COPY k copy; RENAME copy k; EXEC",
         "EVAL \"return redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]) .. 3)\" 1 k",
         "EVAL \"return redis.pcall('GET', KEYS[1]) == '2' and redis.pcall('DEL', KEYS[1])\" 1 k",
         "MULTI; GET k; SET k 3; EXEC",
@@ -63,6 +65,9 @@ fn blind_writes_replace_them() {
         ("c", "MULTI; SETEX c 100 3; GETSET c 4; EXEC", "*[+OK, \"3\"]", 1),
         ("d", "MULTI; DEL d; RPUSH d a; EXEC", "*[:1, :1]", 1),
         ("e", "GET e; DEL e", ":1", 0),
+        ("g", "MSET other 1 g 2", "+OK", 1),
+        ("h", "RENAME other h", "+OK", 1),
+        ("i", "DEL g h i", ":3", 0),
         ("f", "FLUSHDB", "+OK", 0),
     ] {
         put_siblings(&lab, key);

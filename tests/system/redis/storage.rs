@@ -77,8 +77,7 @@ fn flush_that_would_reach_other_clients_keys_is_refused() {
 #[test]
 fn prefix_confines_listing_and_flushing() {
     let lab = TestLab::start(1);
-    let gateways =
-        ["shop/", "blog/"].map(|prefix| Gateway::start(&lab, &["--prefix", prefix, "--allow-non-atomic"]));
+    let gateways = ["shop/", "blog/"].map(|prefix| Gateway::start(&lab, &["--prefix", prefix]));
     let [mut shop, mut blog] = gateways.each_ref().map(Gateway::connect);
     blog.check("SET post 1", "+OK");
     // More than one page of a listing.

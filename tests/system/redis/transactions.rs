@@ -24,9 +24,27 @@ fn watch_notices_every_change_through_another_gateway() {
     other.check("WATCH k; GET k", "\"1\"");
     watcher.check("MULTI; INCR k; EXEC", "*[:2]");
 
+    watcher.check("WATCH a; WATCH k b; MULTI; INCR a; INCR c; EXEC", "*[:1, :1]");
+    watcher.check("WATCH a b", "+OK");
+    other.check("MSET b 1 d 1; DEL b", ":1");
+    watcher.check("MULTI; INCR c; EXEC", "*-1");
+
     other.check("PEXPIRE k 50", ":1");
     eventually("the key expires", || watcher.run("EXISTS k").integer() == Some(0));
     watcher.check("EXPIRE k 9999; EXISTS k", ":0");
+}
+
+/// An `MSET` whose names are too long for one transaction.
+fn oversized_mset(name_bytes: usize) -> Vec<String> {
+    let pairs = (0..270).flat_map(|number| [format!("{number:0name_bytes$}"), "1".to_owned()]);
+    ["MSET".to_owned()].into_iter().chain(pairs).collect()
+}
+
+/// Whether the gateway splits an oversized write. Its keys are invalid, so the result does not depend on a deadline.
+pub(super) fn allows_non_atomic(redis: &mut Connection) -> bool {
+    let reply = redis.check_call(&oversized_mset(5_000), "-ERR");
+    assert!(reply.contains("the key has 5000 bytes") || reply.ends_with("--allow-non-atomic"), "{reply}");
+    !reply.ends_with("--allow-non-atomic")
 }
 
 #[test]
@@ -35,41 +53,68 @@ fn requests_that_cannot_be_atomic_are_refused_and_change_nothing() {
     let gateway = Gateway::start(&lab, &[]);
     let mut redis = gateway.connect();
     for (commands, error) in [
-        ("MSET a 1 b 2", "-ERR 'mset' cannot be atomic across keys"),
-        ("RENAME a b", "-ERR 'rename' cannot be atomic across keys"),
-        ("MULTI; SET a 1; SET b 1; EXEC", "-EXECABORT Transaction discarded: MULTI cannot be atomic"),
-        ("MULTI; GET a; GET b; EXEC", "-EXECABORT"),
-        ("MULTI; MGET a b; EXEC", "-EXECABORT"),
-        ("MULTI; SET a 1; SELECT 1; SET a 1; EXEC", "-EXECABORT"),
-        ("MULTI; SET a 1; MSET b 1 c 1; EXEC", "-EXECABORT"),
-        ("MULTI; SET a 1; MSETNX b 1 c 1; EXEC", "-EXECABORT"),
-        ("WATCH a; MULTI; SET a 1; EVAL 'return 1' 2 a b; EXEC", "-EXECABORT"),
-        (
-            "EVAL \"redis.call('incr', 'a') redis.call('incr', 'b')\" 1 a",
-            "-ERR a script can use only the key",
-        ),
-        ("EVAL \"redis.call('incr', 'a') redis.call('rename', 'a', 'b')\" 1 a", "-ERR the 'rename' command"),
-        ("WATCH a b", "-ERR only one key can be watched"),
-        ("MULTI; SET a 1; EXEC", "-EXECABORT Transaction discarded because WATCH failed"),
-        ("WATCH a; WATCH b; MULTI; SET a 1; EXEC", "-EXECABORT"),
-        ("WATCH a; MULTI; SET a 1; SET b 1; EXEC", "-EXECABORT Transaction discarded: after WATCH"),
-        ("WATCH a; MULTI; SELECT 1; SET a 1; EXEC", "-EXECABORT"),
-        ("MULTI; SET a 1; RENAME a b; EXEC", "-EXECABORT"),
+        ("MULTI; SET a 1; KEYS *; EXEC", "-EXECABORT"),
+        ("EVAL \"redis.call('incr', 'a') redis.call('scan', 0)\" 1 a", "-UNSUPPORTED the 'scan' command"),
         (&format!("MULTI; {}EXEC", "INCR a; ".repeat(10_001)), "-EXECABORT"),
-        ("EVAL 'return 1' 2 a b", "-ERR a script can use only one key"),
-        ("EVAL \"redis.call('incr', 'a')\" 0", "-ERR a script can use only the key in KEYS[1]"),
-        ("EVAL \"redis.call('incr', 'a') while true do end\" 1 a", "-ERR the script was stopped"),
-        ("MSETNX a 1 b 2", "-ERR 'msetnx' can use only one key"),
+        ("EVAL \"for i = 0, 10000 do redis.call('incr', i) end\" 0", "-ERR too large to be atomic"),
+        ("EVAL \"redis.call('mset', 'a', 1, 'b', 1) while true do end\" 1 a", "-ERR the script was stopped"),
+        ("EVAL \"redis.call('mset', 'a', 1, 'b', ('x'):rep(1500000))\" 0", "-ERR the value would exceed"),
         ("BLPOP a 1", "-ERR unknown command 'BLPOP': Starling does not support blocking commands"),
         ("subscribe a", "-ERR unknown command 'subscribe': Starling does not support pub/sub"),
     ] {
         redis.check(commands, error);
     }
-    assert_eq!(lab.run(&["list"]).ok().out, "");
-    assert!(redis.run("MSET a 1 b 2").to_string().ends_with("--allow-non-atomic"));
+    let mut words = oversized_mset(4_000);
+    assert!(redis.check_call(&words, "-ERR too large to be atomic").ends_with("--allow-non-atomic"));
     eventually("the log names the option", || gateway.log().contains("--allow-non-atomic"));
-    redis.check("MSET a 1 a 2; RENAME a a; MGET a b", "*[\"2\", $-1]");
-    redis.check("DEL a b", ":1");
+    redis.check("MULTI; SET a 1", "+QUEUED");
+    redis.check_call(&words, "+QUEUED");
+    redis.check("EXEC", "-EXECABORT too large to be atomic");
+    for (command, error) in [("MSETNX", "-ERR too large to be atomic"), ("WATCH", "-ERR at most 10000 keys")]
+    {
+        words[0] = command.to_owned();
+        redis.check_call(&words, error);
+    }
+    redis.check("MULTI; SET a 1; EXEC", "-EXECABORT Transaction discarded because WATCH failed");
+    assert_eq!(lab.run(&["list"]).ok().out, "");
+}
+
+#[test]
+fn oversized_delete_runs_in_parts_and_other_writes_only_with_the_option() {
+    let lab = TestLab::start(1);
+    let [plain, allowing] = [&[][..], &["--allow-non-atomic"]].map(|flags| Gateway::start(&lab, flags));
+    let mut words = oversized_mset(4_000);
+    allowing.connect().check_call(&words, "+OK");
+    let mut redis = plain.connect();
+    for (command, reply) in [("EXISTS", ":270"), ("UNLINK", ":270"), ("EXISTS", ":0")] {
+        words[0] = command.to_owned();
+        redis.check_call(&words, reply);
+    }
+}
+
+#[test]
+fn script_finds_keys_that_depend_on_values_or_on_chance() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let mut redis = gateway.connect();
+    let follow = "local k = KEYS[1] for i = 1, 3 do k = redis.call('getdel', k) end return k";
+    redis.check(&format!("MSET a b b c c end; EVAL \"{follow}\" 1 a"), "\"end\"");
+    let members = String::from_iter((0..200).map(|number| format!(" m{number}")));
+    let pop = "for _, k in ipairs(redis.call('spop', 'set', 5)) do redis.call('set', k, 1) end";
+    redis.check(&format!("SADD set{members}; EVAL \"{pop}\" 2 no keys; EXISTS a b c{members}"), ":5");
+    redis.check("SCARD set", ":195");
+}
+
+#[test]
+fn mget_shows_a_map_as_nil_and_mset_replaces_it() {
+    let lab = TestLab::start(1);
+    lab.run(&["map", "put", "map", "field", "1"]).ok();
+    let gateway = Gateway::start(&lab, &[]);
+    let mut redis = gateway.connect();
+    redis.check("SET a 1; MGET map", "*[$-1]");
+    redis.check("MGET a map", "*[\"1\", $-1]");
+    redis.check("DEL a map", "-WRONGTYPE");
+    redis.check("MSET b 2 map 3; MGET a b map", "*[\"1\", \"2\", \"3\"]");
 }
 
 #[test]
@@ -84,7 +129,7 @@ fn lab_passes_its_options_to_its_gateway() {
     let foreground = TestLab::start_with(1, &flags);
     for url in [&of_exec, foreground.command("redis").ok().out.lines().next().unwrap()] {
         let mut redis = Connection::open(url).unwrap();
-        redis.check("MSET a 1 b 2; RENAME a c; MULTI; INCR b; INCR c; EXEC", "*[:3, :2]");
+        assert!(allows_non_atomic(&mut redis));
         redis.check("FLUSHALL; DBSIZE", ":0");
     }
     place.run(&["lab", "--dir", &dir, flags[0], "redis"]).failed(2, "cannot be used with");
@@ -97,7 +142,7 @@ fn transaction_that_computes_for_too_long_changes_nothing() {
     let gateway = Gateway::start(&lab, &[]);
     let mut redis = gateway.connect();
     let script = "; EVAL \"local s = ('a'):rep(1e5) while true do s:upper() end\" 1 k";
-    redis.check(&format!("MULTI; SET k 1{}", script.repeat(5)), "+QUEUED");
+    redis.check(&format!("MULTI; MSET k 1 other 1{}", script.repeat(5)), "+QUEUED");
     assert!(redis.run("EXEC").items()[0].to_string().contains("exceeded the time limit"));
-    redis.check("EXISTS k", ":0");
+    redis.check("EXISTS k other", ":0");
 }

@@ -27,7 +27,11 @@ clients = [
     for url, protocol in zip(URLS, [2, 3], strict=True)
 ]
 storages = [limits.storage.RedisStorage(url, socket_timeout=TIMEOUT) for url in URLS]
-strategies = [limits.strategies.FixedWindowRateLimiter, limits.strategies.MovingWindowRateLimiter]
+strategies = [
+    limits.strategies.FixedWindowRateLimiter,
+    limits.strategies.MovingWindowRateLimiter,
+    limits.strategies.SlidingWindowCounterRateLimiter,
+]
 
 
 def concurrently(count, function):
@@ -40,10 +44,11 @@ def check_commands(name):
     pipeline = first.pipeline()
     pipeline.hset(name, mapping={"a": 1})
     pipeline.hincrby(name, "a", 2)
-    assert pipeline.execute() == [1, 3]
+    pipeline.set(f"{name}:other", 1)
+    assert pipeline.execute() == [1, 3, True]
     assert second.hgetall(name) == {b"a": b"3"}
     assert list(second.scan_iter(name)) == [name.encode()]
-    assert first.delete(name) == 1
+    assert first.delete(name, f"{name}:other") == 2
 
 
 def check_watch(name):
@@ -69,15 +74,15 @@ def check_lock(name):
 
 
 def check_rate_limit(name):
-    limit, start = limits.parse("10/hour"), threading.Barrier(200)
+    limit, start = limits.parse("10/hour"), threading.Barrier(180)
 
     def hit(index):
         start.wait()
-        window = index // 100
+        window = index // 60
         return strategies[window](storages[index % 2]).hit(limit, name, str(window))
 
-    admitted = concurrently(200, hit)
-    assert (sum(admitted[:100]), sum(admitted[100:])) == (10, 10)
+    admitted = concurrently(180, hit)
+    assert [sum(admitted[start : start + 60]) for start in (0, 60, 120)] == [10, 10, 10]
 
 
 def check_django(name):
