@@ -7,10 +7,16 @@ use crate::program::{Place, is_installed};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
+fn has_libraries() -> bool {
+    is_installed(
+        &["python3", "-c", "import pytest, redis"],
+        "pip install -r tests/system/redis/clients/requirements.txt",
+    )
+}
+
 /// Runs both versions through one test file. Only the buggy one must fail, with a balance that is too high.
 fn check(flags: &[&str], file: &str, expected_balance: u32) {
-    let remedy = "pip install -r tests/system/redis/clients/requirements.txt";
-    if !is_installed(&["python3", "-c", "import pytest, redis"], remedy) {
+    if !has_libraries() {
         return;
     }
     let place = Place::new();
@@ -33,6 +39,17 @@ fn chaos_finds_the_retry_bug_and_the_fix_survives_it() {
 #[test]
 fn one_lost_reply_finds_the_retry_bug_and_the_fix_survives_it() {
     check(&["--nodes", "1"], "test_lost_reply.py", 10);
+}
+
+#[test]
+fn transfers_and_sign_ups_survive_chaos() {
+    if has_libraries() {
+        let line = "for run in 1 2 3; do python3 -B -m pytest -p no:cacheprovider -q test_transfers.py || exit; done";
+        let place = Place::new();
+        let ran = run(lab(&place, &["--chaos", "7", "--exec", line])
+            .current_dir(format!("{ROOT}/tests/examples/wallet")));
+        assert_eq!(ran.ok().out.matches("2 passed").count(), 3);
+    }
 }
 
 #[test]
