@@ -11,15 +11,19 @@ large-values: puts of 256 KiB.
 large-data: puts of --keys keys, against the rate for keys that fit in the cache.
 slow-disk: gets of cached keys next to gets of uncached ones, while each disk read takes 2 ms longer. Needs cc.
 restore: a restore of 200,000 keys into an empty cluster, against their import.
-gateway: Redis commands on 64 connections. Needs valkey-benchmark, like the next two.
+gateway: Redis commands on 64 connections. Needs valkey-benchmark, like the next three.
+pipelines: 64 Redis commands at a time on one connection, with default settings. In the mix with hot keys, every
+    eighth command uses one of four keys that another gateway keeps incrementing.
 collections: 100 changes to a sorted set of 10,000 members, as a pipeline and as one command.
 flush: FLUSHDB, against writing its keys.
+transactions: the latency of a transaction that increments 2, 100 or 10,000 keys, through each interface.
 cluster-size: CPU per put on 3 nodes, on 12, and on four clusters of 3 that share the machine.
 """
 
 import argparse
 import json
 import os
+import random
 import re
 import statistics
 import subprocess
@@ -30,7 +34,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import cycle
 from pathlib import Path
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import redis_load
 
@@ -294,6 +298,43 @@ def gateway(binary, options):
         }
 
 
+def pipelines(binary, options):
+    def command(writes, hot=False):
+        if hot:
+            return f"{'INCR' if writes else 'GET'} hot:{random.randrange(4):012}\r\n"
+        key = f"key:{random.randrange(REDIS_KEYS):012}"
+        return f"SET {key} {'x' * 100}\r\n" if writes else f"GET {key}\r\n"
+
+    def rate(write_share, hot_share=0.0):
+        connection, done, started = redis_load.connect(port), 0, time.monotonic()
+        while (elapsed := time.monotonic() - started) < options.seconds:
+            draws = ((random.random() < write_share, random.random() < hot_share) for _ in range(64))
+            connection.write("".join(command(*draw) for draw in draws).encode())
+            connection.flush()
+            for _ in range(64):
+                reply = connection.readline()
+                assert not reply.startswith(b"-"), reply
+                if reply.startswith(b"$") and reply != b"$-1\r\n":
+                    connection.readline()
+            done += 64
+        return done / elapsed
+
+    def separate(name):
+        return redis_load.measure(
+            port, f"-c 64 --duration {options.seconds} -r {REDIS_KEYS} -d 100 -t {name}"
+        )[0]
+
+    with start_lab(binary, options) as lab, ExitStack() as cleanup, ThreadPoolExecutor() as pool:
+        port, rival = lab.start_gateway(cleanup), lab.start_gateway(cleanup)
+        redis_load.measure(port, f"-c 64 --sequential -n {REDIS_KEYS} -r {REDIS_KEYS} -d 100 -t set")
+        figures = {"GET/s": rate(0), "SET/s": rate(1), "four GETs to one SET, per s": rate(0.2)}
+        figures |= {"GET/s, 64 connections": separate("get"), "SET/s, 64 connections": separate("set")}
+        pool.submit(
+            redis_load.measure, rival, f"-c 1 --duration {options.seconds} -r 4 INCR hot:__rand_int__"
+        )
+        return figures | {"the mix with hot keys, per s": rate(0.2, 1 / 8)}
+
+
 def collections(binary, options):
     with start_lab(binary, options) as lab, ExitStack() as cleanup:
         port = lab.start_gateway(cleanup)
@@ -317,6 +358,52 @@ def flush(binary, options):
         written = time.monotonic()
         assert redis_load.call_each([redis_load.connect(port)], ["FLUSHDB"]) == ["+OK"]
         return {"time, against the SETs": (time.monotonic() - written) / (written - started)}
+
+
+def transactions(binary, options):
+    def words(keys):
+        return " ".join(f"--increment {key} 1" for key in keys)
+
+    def shell(keys):
+        assert prompt.stdin and prompt.stdout
+        print(f"transaction {words(keys)}", file=prompt.stdin, flush=True)
+        assert prompt.stdout.readline().startswith("committed")
+
+    def http(keys):
+        body = json.dumps({"then": [{"op": "increment", "key": key} for key in keys]}).encode()
+        headers = {"Authorization": f"Bearer {variables['TOKEN']}"}
+        urlopen(Request(f"{variables['N1']}/v1/transaction", body, headers)).read()
+
+    def redis(keys):
+        connection.write("".join(["MULTI\r\n", *(f"INCR {key}\r\n" for key in keys), "EXEC\r\n"]).encode())
+        connection.flush()
+        assert [connection.readline() for _ in range(2 * len(keys) + 2)][-1].startswith(b":")
+
+    def command_line(keys):
+        lab.run(f"transaction {words(keys)} --lab lab")
+
+    def milliseconds(interface, count):
+        times = []
+        for _ in range(1 + 1_000 // max(count, 100)):
+            keys = [f"{random.getrandbits(48):x}" for _ in range(count)]
+            started = time.monotonic()
+            interface(keys)
+            times.append(1_000 * (time.monotonic() - started))
+            # Waits for the locks to be released.
+            time.sleep(2 * times[-1] / 1_000)
+        return statistics.median(times)
+
+    with start_lab(binary, options) as lab, ExitStack() as cleanup:
+        variables = dict(re.findall(r"(\w+)=(\S+)", lab.run("lab --dir lab http").decode()))
+        connection = redis_load.connect(lab.start_gateway(cleanup))
+        command = [binary, "shell", "--lab", lab.directory / "lab"]
+        prompt = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        cleanup.enter_context(prompt)
+        return {
+            f"{interface.__name__}, {count} keys, ms": milliseconds(interface, count)
+            for interface in [shell, http, redis, command_line]
+            for count in [2, 100, 10_000]
+        }
 
 
 def cluster_size(binary, options):
@@ -349,8 +436,10 @@ EXPERIMENTS = {
         slow_disk,
         restore,
         gateway,
+        pipelines,
         collections,
         flush,
+        transactions,
         cluster_size,
     ]
 }
