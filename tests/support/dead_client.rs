@@ -27,9 +27,17 @@ pub(crate) async fn abandon_transaction(
 }
 
 /// Returns the key's lock after the step. The client does not understand the response, because it expects that of a put.
+/// So it does not retry either, although a node of a new cluster may still refuse the step.
 async fn send(client: &Client, key: &'static str, step: Step) -> LockId {
-    client.write(Bytes::from(key), Mutation::Step(Box::new(step))).attempts(1).answer().await;
-    let replicas = client.explain(key).await.expect("a node responds").replicas;
-    let dot = replicas.into_iter().find_map(|replica| Some(replica.record.ok()??.lock()?.dot));
-    LockId { key: key.into(), dot: dot.expect("the key is locked") }
+    let mut answers = Vec::new();
+    while answers.len() < 20 {
+        let write = client.write(Bytes::from(key), Mutation::Step(Box::new(step.clone())));
+        answers.push(write.attempts(1).answer().await.problem);
+        let replicas = client.explain(key).await.expect("a node responds").replicas;
+        if let Some(dot) = replicas.into_iter().find_map(|replica| Some(replica.record.ok()??.lock()?.dot)) {
+            return LockId { key: key.into(), dot };
+        }
+        async_std::task::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("{key} is not locked after {step:?}: {answers:?}");
 }
