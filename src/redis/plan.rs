@@ -13,7 +13,7 @@ use crate::script::Invocation;
 use crate::session::Session;
 use crate::step::{ReplyBudget, Results, Step};
 
-/// What remains to be done for one command.
+/// The remaining work of one command.
 pub(crate) enum Work {
     /// The command uses no key, or is invalid.
     Done(Result<Reply>),
@@ -61,7 +61,7 @@ impl Work {
 #[derive(Default)]
 pub(crate) struct Plan {
     steps: Vec<Arc<Step>>,
-    /// One per command. `None` stands for the result of the next step.
+    /// One per command. If it is `None`, the reply is the result of the next step.
     results: Vec<Option<Result<Reply>>>,
     budget: ReplyBudget,
 }

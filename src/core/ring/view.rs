@@ -66,7 +66,7 @@ struct RingState {
     past: RingPast,
 }
 
-/// What a version of the ring shows about the earlier ones.
+/// The facts about earlier rings that one version of the ring records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RingPast {
     pub has_former_members: bool,

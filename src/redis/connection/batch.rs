@@ -30,7 +30,7 @@ const WRITERS_MAX: usize = 8;
 const AVOIDED_SECONDS: u64 = 5;
 const AVOIDED_SLOTS: usize = 4_096;
 
-/// What all connections know about the chances of a batch.
+/// State that all connections share to decide whether to try a batch.
 pub(crate) struct Batching {
     writers: AtomicUsize,
     /// By the hash of a key, the second until which it is avoided. A collision only ends a batch early.
