@@ -165,7 +165,7 @@ impl Transactor {
 
     async fn step(&mut self, group: usize) {
         let Group { is_plain, toggles, .. } = self.shared.borrow().groups[group];
-        let (program, choice) = (self.draw_program(group), self.sim.rng.index(if is_plain { 7 } else { 22 }));
+        let (program, choice) = (self.draw_program(group), self.sim.rng.index(if is_plain { 7 } else { 24 }));
         self.draw_delays();
         if self.role == Role::Mortal && !is_plain {
             return self.die_during(group, program).await;
@@ -188,6 +188,7 @@ impl Transactor {
             8 => requests.overwrite(&keys[0], &program).await,
             9 => backup::run(&mut self.sim, group, &prefix_of(group)).await,
             10 => backup::run(&mut self.sim, group, &(prefix_of(group) + "b")).await,
+            11 => requests.read_tentatively(&keys).await,
             _ => self.transact(group, program).await,
         }
     }
@@ -204,7 +205,7 @@ impl Transactor {
 
     async fn transact(&mut self, group: usize, program: Program) {
         let deletes = program.edits.values().any(|edit| matches!(edit, Edit::Delete | Edit::Toggle));
-        match self.sim.rng.index(10) {
+        match self.sim.rng.index(12) {
             0 | 1 => {
                 let known = self.shared.borrow().groups[group].known.clone();
                 self.requests(group).when(&program, &known).await;
@@ -213,12 +214,24 @@ impl Transactor {
                 let (operation, program) = self.keyed_program(group, program);
                 self.requests(group).run(&program, Some(operation)).await;
             }
+            10 | 11 => {
+                let program = self.as_pipeline(program);
+                self.requests(group).run_tentatively(&program).await;
+            }
             _ => _ = self.requests(group).run(&program, None).await,
         }
         if deletes && self.sim.rng.chance(150) {
             let until = self.sim.now() + Duration::from_millis(self.sim.rng.between(2_000, 14_000));
             self.shared.borrow_mut().groups[group].rests_until = until;
         }
+    }
+
+    /// A Redis pipeline has many overwrites, and no error that undoes all of its commands.
+    fn as_pipeline(&mut self, mut program: Program) -> Program {
+        for edit in program.edits.values_mut().filter(|edit| **edit == Edit::Append) {
+            *edit = if self.sim.rng.chance(400) { Edit::Overwrite } else { Edit::Append };
+        }
+        Program { fails: false, ..program }
     }
 
     /// Repeats the group's latest transaction with an idempotency key, or else makes `new` that transaction. A repetition

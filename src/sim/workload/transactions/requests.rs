@@ -67,6 +67,11 @@ impl Program {
         reads.insert(key.clone(), old);
         writes.extend(write.map(|new| (key.clone(), new)));
     }
+
+    fn apply_all(&self, entries: &mut Entries, run: &mut (Values, Values)) {
+        *run = Default::default();
+        self.edits.iter().for_each(|(key, edit)| self.apply(*edit, key, &mut entries[key], run));
+    }
 }
 
 pub(super) struct Requests<'a> {
@@ -90,6 +95,14 @@ impl Requests<'_> {
         let started = self.sim.now();
         let readings = self.sim.client.get_many(keys).consistent().await;
         readings.map(|readings| self.record_read(started, values_of(&readings).collect())).is_ok()
+    }
+
+    /// The keys that were not busy must have had their values at one instant.
+    pub(super) async fn read_tentatively(&self, keys: &[Bytes]) {
+        let started = self.sim.now();
+        if let Ok((readings, _)) = self.sim.client.read_tentatively(keys.to_vec()).await {
+            self.record_read(started, values_of(&readings).collect());
+        }
     }
 
     pub(super) async fn list(&self, prefix: &str, keys: &[Bytes]) {
@@ -176,8 +189,7 @@ impl Requests<'_> {
         // An error without a cause is the function's own.
         let function = move |entries: &mut Entries| -> Result<(), Option<WriteError>> {
             let run = &mut *lock(&run);
-            *run = Default::default();
-            program.edits.iter().for_each(|(key, edit)| program.apply(*edit, key, &mut entries[key], run));
+            program.apply_all(entries, run);
             run.1.retain(|_, _| !program.fails);
             if program.fails { Err(None) } else { Ok(()) }
         };
@@ -206,6 +218,23 @@ impl Requests<'_> {
             self.sim.history().key_groups[self.group].transactions[index].is_watchable = false;
         }
         self.end(index, outcome, (reads, writes))
+    }
+
+    /// Runs the program as the Redis gateway runs a batch, which does not read the keys that it overwrites.
+    pub(super) async fn run_tentatively(&self, program: &Program) {
+        let (index, last_run) = (self.begin(Some(program)), LastRun::default());
+        let is_unread = |key: &Bytes| program.edits[key] == Edit::Overwrite;
+        let overwritten = program.edits.keys().filter(|key| is_unread(key)).cloned();
+        let transaction = self.sim.client.transaction(program.edits.keys()).overwriting(overwritten);
+        let (run, own) = (Arc::clone(&last_run), program.clone());
+        let function = move |entries: &mut Entries| own.apply_all(entries, &mut lock(&run));
+        let outcome = match transaction.run_tentatively(function).await {
+            Ok(Err(_)) => Outcome::NotApplied,
+            result => outcome_of(&result),
+        };
+        let (mut reads, writes) = lock(&last_run).clone();
+        reads.retain(|key, _| !is_unread(key));
+        self.end(index, outcome, (reads, writes));
     }
 
     /// Adds a write to the history, and returns its index. A plain write has no program.
