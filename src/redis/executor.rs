@@ -137,8 +137,16 @@ pub(crate) async fn run_leading(gateway: &Gateway, steps: Vec<Arc<Step>>, is_fir
         return vec![result.into()];
     }
     let (client, count, limit) = (&gateway.client, steps.len(), gateway.value_limit.bytes());
+    // The most common request needs no view.
+    if let ([step], true) = (&steps[..], is_first)
+        && let Some(read) = step.as_read()
+    {
+        let entry = atomic(client, &step.keys[0]).get().await;
+        return vec![entry.map_err(Error::from).and_then(|entry| read(&entry)).into()];
+    }
     let needs = Needs::of(&steps, client.node_time());
-    let replies = request(client, needs, move |view| apply_leading(&steps, view, limit, is_first)).await;
+    let function = move |view: &mut View| apply_leading(&steps, view, limit, is_first);
+    let replies = Box::pin(request(client, needs, function)).await;
     replies.unwrap_or_else(|error| vec![Reply::Error(error); count])
 }
 

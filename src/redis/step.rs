@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use starling_client::WallTime;
+use starling_client::{AtomicEntry, WallTime};
 
 use crate::commands::{Action, Combine, Command, Kind, Set};
 use crate::error::{Error, Result};
@@ -70,6 +70,14 @@ impl Step {
     /// The value and its TTL, if the step only stores them in one key.
     pub(crate) fn as_overwrite(&self, now: WallTime) -> Option<(Bytes, Option<Duration>)> {
         self.as_set(now)?.into_overwrite(now)
+    }
+
+    /// The reply as a function of the entry, if the step only reads one key.
+    pub(crate) fn as_read(&self) -> Option<impl Fn(&AtomicEntry) -> Result<Reply>> {
+        let Call::Command(Command { kind: Kind::Key(Action::Read(read)), .. }, arguments) = &self.call else {
+            return None;
+        };
+        Some(|entry: &AtomicEntry| ReplyBudget::default().admit(read(entry, &arguments[1..])))
     }
 
     fn as_set(&self, now: WallTime) -> Option<Set> {

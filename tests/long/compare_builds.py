@@ -327,8 +327,9 @@ def pipelines(binary, options):
     with start_lab(binary, options) as lab, ExitStack() as cleanup, ThreadPoolExecutor() as pool:
         port, rival = lab.start_gateway(cleanup), lab.start_gateway(cleanup)
         redis_load.measure(port, f"-c 64 --sequential -n {REDIS_KEYS} -r {REDIS_KEYS} -d 100 -t set")
-        figures = {"GET/s": rate(0), "SET/s": rate(1), "four GETs to one SET, per s": rate(0.2)}
-        figures |= {"GET/s, 64 connections": separate("get"), "SET/s, 64 connections": separate("set")}
+        # These come first, since a faster pipeline leaves more background work behind.
+        figures = {"GET/s, 64 connections": separate("get"), "SET/s, 64 connections": separate("set")}
+        figures |= {"GET/s": rate(0), "SET/s": rate(1), "four GETs to one SET, per s": rate(0.2)}
         pool.submit(
             redis_load.measure, rival, f"-c 1 --duration {options.seconds} -r 4 INCR hot:__rand_int__"
         )
