@@ -247,6 +247,7 @@ impl Clients {
                 keys: keys.iter().map(|key_name| self.key(key_name)).collect(),
             },
             ClientOperation::Explain { .. } => TargetOperation::Explain { key },
+            ClientOperation::Hold => TargetOperation::Hold,
             ClientOperation::Members => TargetOperation::Members,
             ClientOperation::Watch { prefix } => {
                 let cursor = self.cursors.get(&client_request.client).cloned();

@@ -365,6 +365,7 @@ fn verb_of(action: &StepAction) -> &'static str {
             ClientOperation::Get { .. } => "get",
             ClientOperation::Transaction(_) => "transaction",
             ClientOperation::ConsistentGet { .. } => "consistent-get",
+            ClientOperation::Hold => "hold",
             ClientOperation::Explain { .. } => "explain",
             ClientOperation::Members => "members",
             ClientOperation::List { .. } => "list",

@@ -70,6 +70,8 @@ pub(super) fn request(operation: &ClientOperation) -> String {
         },
         ClientOperation::Increment { number, .. } => format!("increment {number}"),
         ClientOperation::Get { .. } => "get".to_owned(),
+        ClientOperation::Hold => "hold".to_owned(),
+        ClientOperation::Transaction(batch) if batch.conditions.is_empty() => "batch".to_owned(),
         ClientOperation::Transaction(_) => "transaction".to_owned(),
         ClientOperation::ConsistentGet { .. } => "consistent-get".to_owned(),
         ClientOperation::Explain { .. } => "explain".to_owned(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future;
 use starling_client::{
-    AskError, AtomicEntry, AtomicKey, Client, Name, Put, ReadError, Transacted, WriteError,
+    AskError, AtomicEntry, AtomicKey, Client, Entries, Name, Put, ReadError, Transacted, WriteError,
 };
 use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
@@ -73,6 +73,10 @@ impl Requests {
                     }
                     Err(error) => unread(error),
                 }
+            }
+            TargetOperation::Hold => {
+                client.hold_transactions().await;
+                written(Outcome::Committed, None)
             }
             TargetOperation::Explain { key } => {
                 client.explain(&key).await.map_or_else(unanswered, Answer::Explained)
@@ -188,7 +192,7 @@ impl Requests {
 async fn transact(client: &Client, transaction: Transaction<Bytes>, deadline: Duration) -> Response {
     let mut conditions = transaction.conditions.into_iter();
     let Some((key, condition)) = conditions.next() else {
-        return Answer::Refused(Problem::new(Code::BadRequest, "a transaction needs a condition")).into();
+        return run_batch(client, transaction.writes, deadline).await.into();
     };
     let when =
         conditions.fold(client.when(key, condition), |when, (key, condition)| when.and(key, condition));
@@ -202,6 +206,25 @@ async fn transact(client: &Client, transaction: Transaction<Bytes>, deadline: Du
             Response::ConditionFailed(found.into_iter().map(|(key, found)| (key, found.values)).collect())
         }
         Err(error) => unwritten(error).into(),
+    }
+}
+
+/// Overwrites the keys as the Redis gateway does for a pipeline.
+async fn run_batch(client: &Client, writes: Vec<(Bytes, Option<Bytes>)>, deadline: Duration) -> Answer {
+    let keys = Vec::from_iter(writes.iter().map(|(key, _)| key.clone()));
+    let batch = client.transaction(&keys).overwriting(keys).deadline(deadline);
+    let function = move |entries: &mut Entries| {
+        for (key, value) in &writes {
+            match value {
+                Some(value) => entries[key].overwrite(value.clone(), None),
+                None => entries[key].delete(),
+            }
+        }
+    };
+    match batch.run_tentatively(function).await {
+        Ok(Ok(())) => written(Outcome::Committed, None),
+        Ok(Err(_)) => Answer::Refused(Problem::new(Code::Unavailable, "the batch has given up")),
+        Err(error) => unwritten(error),
     }
 }
 

@@ -207,6 +207,8 @@ pub enum ClientOperation {
     ConsistentGet {
         keys: Vec<String>,
     },
+    /// Delays new transactions, as a backup does.
+    Hold,
     /// Fetches each replica's record.
     Explain {
         key: String,
@@ -232,7 +234,7 @@ pub enum ClientOperation {
 /// Writes that take effect together if all conditions hold. `K` is a key, or its name in the script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction<K> {
-    /// At least one.
+    /// If there are none, this is a `batch`: the tentative transaction of a Redis pipeline.
     pub conditions: Vec<(K, Condition)>,
     /// `None` deletes the key.
     pub writes: Vec<(K, Option<Bytes>)>,
@@ -454,6 +456,7 @@ impl ClientOperation {
             ClientOperation::Transaction(transaction) => transaction.keys().next().map(String::as_str),
             ClientOperation::ConsistentGet { keys } => keys.first().map(String::as_str),
             ClientOperation::Members
+            | ClientOperation::Hold
             | ClientOperation::List { .. }
             | ClientOperation::Watch { .. }
             | ClientOperation::DeletePrefix { .. } => None,

@@ -88,6 +88,8 @@ pub enum TargetOperation {
     ConsistentRead {
         keys: Vec<Bytes>,
     },
+    /// Delays new transactions, as a backup does.
+    Hold,
     /// Fetches each replica's record through a coordinator.
     Explain {
         key: Bytes,
@@ -131,7 +133,7 @@ impl TargetOperation {
             | TargetOperation::List { prefix: key, .. } => key,
             TargetOperation::Transaction(transaction) => transaction.keys().next().map_or(&[], |key| key),
             TargetOperation::ConsistentRead { keys } => keys.first().map_or(&[], |key| key),
-            TargetOperation::Members => &[],
+            TargetOperation::Members | TargetOperation::Hold => &[],
         }
     }
 }

@@ -100,6 +100,13 @@ impl Client {
         tracker.catch_up(false).await?;
         Ok(tracker)
     }
+
+    /// Places the hold of a scan of all keys, and waits until it has expired. For scenarios.
+    #[doc(hidden)]
+    pub async fn hold_transactions(&self) {
+        let _hold = hold_transactions(&self.cluster, b"");
+        self.cluster.platform.sleep(Hold::DURATION_MAX).await;
+    }
 }
 
 impl TrackerState {
@@ -158,8 +165,7 @@ impl DecisionTracker {
         self.rounds += 1;
         if self.rounds > ROUNDS_BEFORE_HOLD && self.hold.as_ref().is_none_or(|(hold, _)| hold.has_expired()) {
             let since = self.hold.take().map_or(self.cluster.now(), |(_, since)| since);
-            let range = KeyRange::of_prefix(&self.state.prefix);
-            self.hold = Some((PlacedHold::on_range(&self.cluster, range, true, Hold::DURATION_MAX), since));
+            self.hold = Some((hold_transactions(&self.cluster, &self.state.prefix), since));
         }
         Ok(Some(std::mem::take(&mut self.state.pending).into_iter().collect()))
     }
@@ -192,6 +198,10 @@ impl DecisionTracker {
         self.has_transactions |= decided.has_transactions;
         Ok(decided.coverage)
     }
+}
+
+fn hold_transactions(cluster: &Arc<Cluster>, prefix: &[u8]) -> PlacedHold {
+    PlacedHold::on_range(cluster, KeyRange::of_prefix(prefix), true, Hold::DURATION_MAX)
 }
 
 async fn poll(

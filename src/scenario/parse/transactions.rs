@@ -3,6 +3,8 @@
 //! ```text
 //! transaction if-value alice 100 if-absent closed set alice 70 delete draft stop-after=commit
 //! consistent-get alice bob via n1
+//! batch set alice 70 set bob 50
+//! hold as backup
 //! ```
 
 use bytes::Bytes;
@@ -13,7 +15,7 @@ use super::super::script::{ClientOperation, ClientRequest, StopAfter, Transactio
 use super::requests::DEADLINE;
 use super::{Parsed, Word, Words, span};
 
-pub(super) const VERBS: [&str; 2] = ["transaction", "consistent-get"];
+pub(super) const VERBS: [&str; 4] = ["transaction", "batch", "consistent-get", "hold"];
 
 const OPTIONS: [&str; 3] = ["via", "as", "deadline"];
 
@@ -22,7 +24,8 @@ const STOPS: &str = "primary, locks, commit or secondaries";
 /// Parses the rest of a step whose verb is in `VERBS`.
 pub(super) fn request(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<ClientRequest> {
     let operation = match verb.text.as_str() {
-        "transaction" => ClientOperation::Transaction(clauses(verb, words)?),
+        "transaction" | "batch" => ClientOperation::Transaction(clauses(verb, words)?),
+        "hold" => ClientOperation::Hold,
         _ => ClientOperation::ConsistentGet { keys: keys(words)? },
     };
     let mut request = ClientRequest {
@@ -64,9 +67,7 @@ pub(super) fn request(verb: &Word, words: &mut Words, names: &[String]) -> Parse
                 return Err(words.wrong(&word, what));
             }
             _ => {
-                return Err(
-                    words.wrong(&word, "is not an option: only via, as and deadline may follow the keys")
-                );
+                return Err(words.wrong(&word, "is not an option: only via, as and deadline may follow"));
             }
         }
     }
@@ -97,10 +98,15 @@ fn clauses(verb: &Word, words: &mut Words) -> Parsed<Transaction<String>> {
             }
         }
     }
-    if conditions.is_empty() {
-        return Err(words.wrong(verb, "needs a condition: add if-value KEY VALUE or if-absent KEY"));
+    match (verb.text == "batch", conditions.is_empty(), writes.is_empty()) {
+        (false, true, _) => {
+            Err(words.wrong(verb, "needs a condition: add if-value KEY VALUE or if-absent KEY"))
+        }
+        (true, false, _) | (true, _, true) => {
+            Err(words.wrong(verb, "needs writes and no conditions, as in: batch set alice 70 delete bob"))
+        }
+        _ => Ok(Transaction { conditions, writes, stop_after: None }),
     }
-    Ok(Transaction { conditions, writes, stop_after: None })
 }
 
 /// Parses keys, up to the first option.
@@ -172,6 +178,8 @@ mod tests {
         for (step, reason) in [
             ("transaction", "column 6: \"transaction\" needs a condition: add if-value KEY VALUE"),
             ("transaction set a 1", "needs a condition"),
+            ("batch if-absent a set a 1", "needs writes and no conditions"),
+            ("hold a", "\"a\" is not an option"),
             ("transaction if-value a", "expected a value, as in: if-value alice 100"),
             ("transaction if-absent a delete", "expected a key, as in: delete alice"),
             (
@@ -203,7 +211,7 @@ mod tests {
 
         #[test]
         fn any_words_give_a_step_or_an_error_on_their_line(
-            step in "(transaction|consistent-get)( (if-value|if-absent|set|delete|stop-after=?|via=?|as|deadline=?|commit|n1|2s|'|=|\\PC{0,2}){1,2}){0,9}"
+            step in "(transaction|batch|consistent-get)( (if-value|if-absent|set|delete|stop-after=?|via=?|as|deadline=?|commit|n1|2s|'|=|\\PC{0,2}){1,2}){0,9}"
         ) {
             match Scenario::parse(&format!("then {step}")) {
                 Ok(scenario) => prop_assert!(!scenario.used_keys().is_empty()),
