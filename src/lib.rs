@@ -68,6 +68,8 @@ pub use {starling_disk as disk, starling_server as server, starling_storage as s
 #[doc(hidden)]
 pub mod protocol {
     pub use starling_core::*;
+    // Both crates have a module of this name.
+    pub use starling_core::access;
     #[cfg(feature = "server")]
     pub use starling_protocol::*;
 }

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
+use starling_core::wire::client::Problem;
 use starling_transport::invitation::holds_invitation;
 use starling_transport::pem::holds_private_key;
 
@@ -31,6 +32,12 @@ pub(crate) enum Failure {
     /// This node was removed from the cluster or superseded by another process, and must not be restarted.
     /// The exit code is 3, and `deploy/starling@.service` does not restart a node that exits with it.
     Superseded(String),
+}
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Failure {
+        Failure::Failed(problem.message)
+    }
 }
 
 impl Failure {

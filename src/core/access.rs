@@ -1,21 +1,26 @@
 //! The access list of a cluster of peers: the public keys and token hashes that it allows.
 //!
-//! Every peer stores the list, and peers merge theirs, so an edit needs no quorum. Entries are only ever added:
+//! Every peer stores the list, and peers merge theirs, so an edit needs no quorum. Only expired tokens ever leave it:
 //!
 //! | entry | says | merge |
 //! | --- | --- | --- |
 //! | [`Grant`] | a peer, its *issuer*, has allowed a key or token | union |
 //! | revocation | an id is no longer allowed, and which of the grants that it issued are kept | union of ids, intersection of what is kept |
+//! | horizon | tokens that expire before this time are gone, with their revocations | maximum |
 //!
 //! A removed peer's earlier invitees therefore stay. Whatever it grants later, through a peer that has not heard of the
 //! removal, is void once that peer has.
+
+mod digest;
+mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
+pub use self::digest::{Digest, ListHash, ListPart};
+pub use self::snapshot::{NotAdmitted, Snapshot};
 use crate::id::NodeId;
 
 /// The hash of a public key or of a token.
@@ -80,7 +85,11 @@ pub struct Rights {
 /// A CA with which all peers sign their own certificates, so that clients can verify them. `Debug` hides its key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterCa {
-    /// The valid CA with the highest generation signs.
+    /// The list's [latest removal](AccessList::latest_removal) when the CA was made. The valid CA with the highest one
+    /// signs, because the others may be known to a removed peer.
+    #[serde(default)]
+    pub after_removal: u64,
+    /// Decides among the CAs that follow the same removal.
     pub generation: u32,
     /// As PEM, like the key.
     pub certificate: String,
@@ -110,6 +119,22 @@ impl Grant {
     pub fn is_peer(&self) -> bool {
         matches!(self.kind, Kind::Peer { .. })
     }
+
+    /// When a token expires, in seconds since the Unix epoch.
+    #[must_use]
+    pub fn expires(&self) -> Option<i64> {
+        if let Kind::Token(rights) = &self.kind { rights.expires } else { None }
+    }
+
+    #[must_use]
+    pub fn kind_name(&self) -> &'static str {
+        match self.kind {
+            Kind::Peer { .. } => "peer",
+            Kind::Client(_) => "client",
+            Kind::Token(_) => "token",
+            Kind::Ca(_) => "CA",
+        }
+    }
 }
 
 /// An access list. See the [module](self).
@@ -122,13 +147,23 @@ pub struct AccessList {
     revoked: BTreeMap<KeyId, BTreeSet<KeyId>>,
     /// The nodes as which each peer's key has run. When the ring removes a node, its keys are revoked.
     nodes: BTreeMap<KeyId, BTreeSet<NodeId>>,
-    /// How many revocations each peer has stored. A list that has this number also has all of those revocations, so a
-    /// peer has all of a list's revocations if the numbers are equal.
-    confirmed: BTreeMap<KeyId, usize>,
+    /// The keys with which peers have joined the ring. They stay valid whatever happens to their issuers.
+    #[serde(default)]
+    pub admitted: BTreeSet<KeyId>,
+    /// The highest ring version at which a peer has revoked another.
+    #[serde(default)]
+    pub latest_removal: u64,
+    /// In seconds since the Unix epoch. The list holds no token that expires earlier, whatever any clock says.
+    #[serde(default)]
+    horizon: i64,
+    /// A version vector: how often each peer has asked the others to confirm the list, as it does for each revocation.
+    #[serde(default)]
+    requests: BTreeMap<KeyId, u64>,
+    /// The sum of `requests` in the list that each peer has stored. A list that has this number has merged that peer's
+    /// list, so the peer has all of its revocations if the sums are equal.
+    #[serde(default)]
+    stored: BTreeMap<KeyId, u64>,
 }
-
-/// Identifies the contents of a list.
-pub type ListHash = [u8; 32];
 
 impl AccessList {
     /// The first list of a cluster.
@@ -150,24 +185,60 @@ impl AccessList {
         for (key, nodes) in other.nodes {
             self.nodes.entry(key).or_default().extend(nodes);
         }
-        for (peer, count) in other.confirmed {
-            self.confirmed.entry(peer).and_modify(|own| *own = count.max(*own)).or_insert(count);
+        self.admitted.extend(other.admitted);
+        self.latest_removal = self.latest_removal.max(other.latest_removal);
+        for (own, theirs) in [(&mut self.requests, other.requests), (&mut self.stored, other.stored)] {
+            for (peer, count) in theirs {
+                own.entry(peer).and_modify(|own| *own = count.max(*own)).or_insert(count);
+            }
+        }
+        self.raise_horizon(other.horizon);
+    }
+
+    #[must_use]
+    pub fn horizon(&self) -> i64 {
+        self.horizon
+    }
+
+    /// Drops the tokens that expire before this time, or before the current horizon.
+    pub fn raise_horizon(&mut self, horizon: i64) {
+        self.horizon = self.horizon.max(horizon);
+        let is_gone = |grant: &Grant| grant.expires().is_some_and(|at| at < self.horizon);
+        let gone = BTreeSet::from_iter(self.grants.extract_if(.., is_gone).map(|grant| grant.id));
+        if !gone.is_empty() {
+            self.revoked.retain(|id, _| !gone.contains(id));
+            self.revoked.values_mut().for_each(|keep| keep.retain(|id| !gone.contains(id)));
         }
     }
 
-    /// Revokes an id, and keeps the grants of that issuer that this list has now.
-    pub fn revoke(&mut self, id: KeyId) {
-        let issued = self.grants.iter().filter(|grant| grant.issuer == Some(id));
-        self.revoked.entry(id).or_insert_with(|| issued.map(|grant| grant.id).collect());
+    /// The peer `by` revokes an id, and keeps the grants of that issuer that this list has now.
+    pub fn revoke(&mut self, id: KeyId, by: KeyId) {
+        if !self.revoked.contains_key(&id) {
+            let issued = self.grants.iter().filter(|grant| grant.issuer == Some(id));
+            self.revoked.insert(id, issued.map(|grant| grant.id).collect());
+            self.request_confirmations(by);
+        }
     }
 
-    /// The grants that are not revoked, and are *rooted*: they have no issuer, or a rooted one that is either not revoked
-    /// or keeps them. The caller checks expiry.
+    /// Makes every peer [unconfirmed](AccessList::unconfirmed) until it has stored this list.
+    pub fn request_confirmations(&mut self, by: KeyId) {
+        *self.requests.entry(by).or_default() += 1;
+    }
+
+    /// Whether the list has revocations that no request counts, as in a file of 0.7.0.
+    #[must_use]
+    pub fn has_uncounted_revocations(&self) -> bool {
+        self.requests.is_empty() && !self.revoked.is_empty()
+    }
+
+    /// The grants that are not revoked, and are *rooted*: they are admitted, have no issuer, or have a rooted one that is
+    /// either not revoked or keeps them. The caller checks expiry.
     #[must_use]
     pub fn valid(&self) -> BTreeMap<KeyId, &Grant> {
         let mut by_issuer = BTreeMap::<_, Vec<&Grant>>::new();
         for grant in &self.grants {
-            by_issuer.entry(grant.issuer).or_default().push(grant);
+            let issuer = grant.issuer.filter(|_| !self.admitted.contains(&grant.id));
+            by_issuer.entry(issuer).or_default().push(grant);
         }
         let (mut rooted, mut valid) = (by_issuer.remove(&None).unwrap_or_default(), BTreeMap::new());
         while let Some(grant) = rooted.pop() {
@@ -186,7 +257,7 @@ impl AccessList {
     /// The grant of an id, valid or not.
     #[must_use]
     pub fn grant(&self, id: KeyId) -> Option<&Grant> {
-        self.grants.iter().find(|grant| grant.id == id)
+        self.grants.range(Grant::peer(id, "")..).next().filter(|grant| grant.id == id)
     }
 
     /// The CA that signs.
@@ -206,6 +277,11 @@ impl AccessList {
         self.nodes.get(&key).into_iter().flatten().copied()
     }
 
+    /// The keys that have run as this node, valid or not.
+    pub fn keys_of(&self, node: NodeId) -> impl Iterator<Item = KeyId> {
+        self.nodes.iter().filter(move |(_, nodes)| nodes.contains(&node)).map(|(key, _)| *key)
+    }
+
     /// The nodes whose keys are all invalid.
     #[must_use]
     pub fn evicted_nodes(&self) -> BTreeSet<NodeId> {
@@ -213,20 +289,25 @@ impl AccessList {
         self.nodes.values().flatten().copied().filter(|node| !allowed.contains(node)).collect()
     }
 
-    /// Records that this peer stores all revocations of the list.
+    /// Records that this peer stores the list.
     pub fn confirm(&mut self, peer: KeyId) {
-        if !self.revoked.is_empty() {
-            self.confirmed.insert(peer, self.revoked.len());
+        if !self.requests.is_empty() {
+            self.stored.insert(peer, self.requests.values().sum());
         }
+    }
+
+    /// Whether this peer has stored all revocations of the list, and this list has all that the peer had then.
+    #[must_use]
+    pub fn is_confirmed_by(&self, peer: KeyId) -> bool {
+        self.stored.get(&peer).copied().unwrap_or(0) >= self.requests.values().sum()
     }
 
     /// The names of the peers that may still accept a revoked key or token.
     #[must_use]
     pub fn unconfirmed(&self) -> BTreeSet<&str> {
-        let is_behind = |key: &KeyId| self.confirmed.get(key).copied().unwrap_or(0) < self.revoked.len();
         let valid = self.valid().into_values();
         valid
-            .filter(|grant| self.nodes.contains_key(&grant.id) && is_behind(&grant.id))
+            .filter(|grant| self.nodes.contains_key(&grant.id) && !self.is_confirmed_by(grant.id))
             .map(|grant| &*grant.name)
             .collect()
     }
@@ -249,13 +330,6 @@ impl AccessList {
             grant
         });
         AccessList { grants: redacted.collect(), ..self.clone() }
-    }
-
-    #[must_use]
-    pub fn hash(&self) -> ListHash {
-        let mut bytes = Vec::new();
-        codec::encode_named_into(self, &mut bytes);
-        blake3::hash(&bytes).into()
     }
 }
 

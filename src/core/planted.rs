@@ -251,6 +251,14 @@ bugs! {
     LateRepliesSent,
     /// Not in the catalogue: found by a scenario.
     BackoffIgnoresSyncs,
+    /// Not in the catalogue: this bug and the next six are found by the seeds of peers.
+    RemovalsUnchecked,
+    OutsidersRevokedAlone,
+    ProposerKeepsItsVoters,
+    RotationsIgnoreRemovals,
+    AnyRevocationIsSuccess,
+    CancelRestoresRevokedMembers,
+    HorizonFromTheLocalClock,
     /// Not in the catalogue: found by the record tests.
     ClosedPartialSumsReturn,
     /// Not in the catalogue: found by the `consensus` tests.

@@ -95,7 +95,7 @@ impl Peer {
         let (certificate, credentials) = (self.certificate.as_ref()?, config.credentials.as_ref()?);
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         let has_expired = verified.grant.as_ref().is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
-        let list = credentials.list().map(|list| list.hash);
+        let list = credentials.list().map(|list| list.digest.hash);
         if has_expired || verified.list != list || verified.config.as_ptr() != Arc::as_ptr(config) {
             let grant = credentials.holder(certificate).map(|(identity, scope)| {
                 (

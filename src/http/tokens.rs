@@ -12,8 +12,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
+use starling_core::access::Snapshot;
 use starling_core::access::{KeyId, Kind};
-use starling_transport::access::{Snapshot, from_rights};
+use starling_transport::access::from_rights;
 use starling_transport::{Role, Scope, small_file};
 
 /// Makes tokens recognisable, for example to secret scanners.

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_core::access::Snapshot;
 use starling_server::access::files::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, save_credentials};
 use starling_server::config::{ConfigError, CredentialFiles, LogSettings, Settings, load_toml};
 use starling_server::{NodeHandle, addresses};
-use starling_transport::access::Snapshot;
 use starling_transport::client_file::ClientFile;
 use starling_transport::{Credentials, saved_clusters, small_file};
 

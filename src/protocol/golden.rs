@@ -15,7 +15,7 @@ use starling_core::ring::member::{Weight, Zone};
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
-use starling_core::ring::version::{RingDelta, RingMembers, RingVersion, VersionedRing};
+use starling_core::ring::version::{LostMembers, RingDelta, RingMembers, RingVersion, VersionedRing};
 use starling_core::time::WallTime;
 use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::client::Health;
@@ -108,7 +108,7 @@ fn changing_ring() -> VersionedRing {
         edit::apply(ring, Replicas::THREE, edits, |_| None).unwrap().unwrap().enter_joint().unwrap()
     };
     let first = VersionedRing::bootstrapped(RingMembers::of_ids(1..=4));
-    let on_hold = first.prepare(RingMembers::of_ids(1..=5)).unwrap().call_off().unwrap();
+    let on_hold = first.prepare(RingMembers::of_ids(1..=5)).unwrap().call_off(LostMembers::Return).unwrap();
     let smaller = apply(&on_hold, &[RingEdit::Remove { node: NodeId(4), is_lost: false }]).finish().unwrap();
     apply(&smaller, &[RingEdit::GiveUp { node: NodeId(3) }, RingEdit::Replicas(Replicas::new(2).unwrap())])
 }

@@ -10,6 +10,7 @@
 #[macro_use(planted)]
 extern crate starling_core;
 
+pub mod access;
 mod client_load;
 pub mod disk_tracker;
 #[cfg(test)]

@@ -53,7 +53,9 @@ mod start;
 mod status;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use starling_core::access::Snapshot;
 use starling_core::codec;
 use starling_core::config::NodeConfig;
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId};
@@ -115,6 +117,8 @@ pub struct Node {
     /// This node's share of the work in a ring change.
     synchronisation: Synchronisation,
     disk_space: DiskSpace,
+    /// The access list, in a cluster of peers.
+    access: Option<Arc<Snapshot>>,
     /// The replicas of every slot; `None` until the node has learned that its cluster is bootstrapped.
     view: Option<RingView>,
     /// The client operations in flight that this node coordinates.

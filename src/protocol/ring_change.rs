@@ -14,6 +14,7 @@
 mod agreement;
 mod capacity;
 mod env;
+mod guards;
 mod joiner;
 mod leader;
 mod manager;

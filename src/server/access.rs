@@ -1,37 +1,31 @@
-//! Keeps a peer's [access list](starling_core::access): stores it, enforces it on open links, and spreads it.
-//!
-//! ```text
-//! a request (edits), another peer's list, the ring (upkeep)
-//!        └──▶ update ──▶ sync the file ──▶ close the links of invalid keys ──▶ send the list on the others
-//! ```
+//! Runs a peer's [`Keeper`]: stores its access list, enforces it on open links, and spreads it.
 
-mod edits;
+mod certificate;
 pub mod files;
-mod upkeep;
+mod requests;
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use starling_core::access::AccessList;
 use starling_core::id::NodeId;
+use starling_core::time::Moment;
 use starling_core::wire::link::Authentication;
+use starling_protocol::access::{Edit, Keeper};
 use starling_transport::access::SharedAccess;
 use starling_transport::link::LinkSender;
 
-pub(crate) use self::edits::handle;
+pub(crate) use self::requests::handle;
+use super::RunError;
 use super::driver::Driver;
 
 /// The access list of a node that has one, or can get one.
 pub(crate) struct Access {
     pub(crate) shared: SharedAccess,
     data: PathBuf,
-    /// Whether the file is behind the list in effect. Held during an update.
-    is_unsaved: async_std::sync::Mutex<bool>,
-    /// The lists that have arrived since the last update, merged.
-    received: Mutex<Option<AccessList>>,
-    /// When a peer first refused this one as revoked, since this one last had a link.
-    refused_at: Mutex<Option<Instant>>,
+    keeper: Mutex<Keeper>,
+    /// Whether the last write of the file has failed. Held during an update.
+    has_failed: async_std::sync::Mutex<bool>,
     /// The last error from writing the certificate, as it was logged. `Some("")` before the first write.
     certificate_error: async_std::sync::Mutex<Option<String>>,
 }
@@ -39,11 +33,10 @@ pub(crate) struct Access {
 impl Access {
     pub(crate) fn new(shared: SharedAccess, data: PathBuf) -> Access {
         Access {
+            keeper: Keeper::new(shared.key()).into(),
             shared,
             data,
-            is_unsaved: false.into(),
-            received: Mutex::default(),
-            refused_at: Mutex::default(),
+            has_failed: false.into(),
             certificate_error: Some(String::new()).into(),
         }
     }
@@ -51,104 +44,80 @@ impl Access {
     /// The authentication mode that this node reports to others.
     pub(crate) fn authentication(access: Option<&Access>) -> Authentication {
         access.map_or(Authentication::OwnCa, |access| {
-            access
-                .shared
-                .list()
-                .map_or(Authentication::Convertible, |current| Authentication::List(current.hash))
+            let list = access.shared.list();
+            list.map_or(Authentication::Convertible, |current| Authentication::List(current.digest.clone()))
         })
     }
 
-    /// Queues a list for the next [`upkeep`](Access::upkeep), so that a burst costs one write.
-    pub(crate) fn receive(&self, from: &LinkSender, list: AccessList) {
-        if !self.close_unless_listed(from) {
-            return;
-        }
-        self.received.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().merge(list);
-    }
-
-    /// Merges another peer's list. That converts this node if it has none yet, unless its own key is missing.
-    pub(crate) async fn merge(&self, driver: &Driver, theirs: AccessList) {
-        if self.shared.list().is_some() || theirs.valid().contains_key(&self.shared.key()) {
-            self.apply(driver, |list| list.merge(theirs)).await;
+    /// Queues another peer's entries for the next update. Its key may have been revoked since the handshake.
+    pub(crate) fn receive(&self, from: &LinkSender, entries: AccessList) {
+        if self.close_unless_listed(from) {
+            self.keeper().on_entries(entries);
         }
     }
 
-    /// Records the node ids at both ends of a link, so that the ring's removal of a node revokes its key.
-    pub(crate) async fn add_nodes(&self, driver: &Driver, link: &LinkSender, [own, other]: [NodeId; 2]) {
-        let (Some(current), Some(key)) =
-            (self.shared.list(), link.peer_certificate().and_then(|peer| peer.key_id()))
-        else {
-            return;
-        };
-        let pairs = [(self.shared.key(), own), (key, other)];
-        let is_known = |(key, node): &(_, NodeId)| current.list.nodes_of(*key).any(|known| known == *node);
-        if current.valid.contains_key(&key) && !pairs.iter().all(is_known) {
-            self.apply(driver, |list| pairs.into_iter().for_each(|(key, node)| list.add_node(key, node)))
-                .await;
+    /// Records the node at the other end of a new link.
+    pub(crate) async fn on_link(&self, driver: &Driver, link: &LinkSender, node: NodeId) {
+        let key = link.peer_certificate().and_then(|peer| peer.key_id());
+        if self.shared.list().zip(key).is_some_and(|(list, key)| self.keeper().on_link(&list, key, node)) {
+            let _ = self.update(driver, None).await;
         }
     }
 
     /// Notes that a peer has refused this one's key as revoked.
-    pub(crate) fn on_refused(&self) {
-        self.refused_at.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now);
+    pub(crate) fn on_refused(&self, now: Moment) {
+        self.keeper().on_refused(now);
     }
 
-    /// An [`update`](Access::update) for which nobody waits.
-    async fn apply(&self, driver: &Driver, change: impl FnOnce(&mut AccessList)) {
-        let change = |list: &mut AccessList| {
-            change(list);
-            Ok(())
-        };
-        let _ = self.update(driver, change).await;
-    }
-
-    /// Changes the list. If the file cannot be written, the change still takes effect, because a full disk must not keep
-    /// a removed peer in. This peer then confirms no revocation until it has written the file.
-    async fn update(
-        &self,
-        driver: &Driver,
-        change: impl FnOnce(&mut AccessList) -> Result<(), String>,
-    ) -> Result<(), String> {
-        let mut is_unsaved = self.is_unsaved.lock().await;
-        let before = self.shared.list();
-        let mut list = before.as_ref().map(|before| before.list.clone()).unwrap_or_default();
-        list.add_node(self.shared.key(), driver.node_id());
-        change(&mut list)?;
-        let mut confirmed = list.clone();
-        confirmed.confirm(self.shared.key());
-        if !*is_unsaved && before.as_ref().is_some_and(|before| before.list == confirmed) {
-            return Ok(());
+    pub(crate) async fn upkeep(&self, driver: &Driver) {
+        let _ = self.update(driver, None).await;
+        self.renew_certificate(driver).await;
+        if self.keeper().must_exit(driver.now(), driver.peers().open_links().has_any()) {
+            driver.fail(RunError::Revoked);
         }
-        let (data, to_save) = (self.data.clone(), confirmed.clone());
+    }
+
+    /// Runs one [`Keeper::update`] to its end. Concurrent calls take turns.
+    pub(crate) async fn update(&self, driver: &Driver, edit: Option<Edit>) -> Result<(), String> {
+        let mut has_failed = self.has_failed.lock().await;
+        let before = self.shared.list();
+        let is_ready = before.is_some() && driver.why_unready().is_none();
+        let env = driver.access_env(is_ready).ok_or("the node has failed")?;
+        let (update, result) = self.keeper().update(before.as_deref(), &env, edit);
+        let Some(update) = update else { return result };
         // The key of a node that is being converted may exist only in memory.
-        let issued = before.is_none().then(|| self.shared.issued());
-        let saved = async_std::task::spawn_blocking(move || {
-            issued.map_or(Ok(()), |issued| files::save_credentials(&data, &issued))?;
-            files::save_list(&data, &to_save)
+        let (data, issued) = (self.data.clone(), before.is_none().then(|| self.shared.issued()));
+        let (saved, update) = async_std::task::spawn_blocking(move || {
+            let saved = issued.map_or(Ok(()), |issued| files::save_credentials(&data, &issued));
+            (saved.and_then(|()| files::save_list(&data, &update.to_save)), update)
         })
         .await;
-        if let Err(error) = &saved
-            && !*is_unsaved
+        if !std::mem::replace(&mut *has_failed, saved.is_err())
+            && let Err(error) = &saved
         {
             tracing::error!("{error}; the access list's latest changes are not durable on this peer");
         }
+        let Some(list) = self.keeper().on_saved(update, saved.is_ok()) else { return saved };
         if before.is_none() {
-            saved.clone()?;
             tracing::info!("this node now authenticates by the cluster's access list");
         }
-        *is_unsaved = saved.is_err();
-        let list = if saved.is_ok() { confirmed } else { list };
-        if before.is_none_or(|before| before.list != list) {
-            self.shared.set_list(list);
+        if before.is_none_or(|before| before.digest != list.digest) {
+            self.shared.set_list(list.clone());
+            driver.set_access_list(list);
             driver.clients().iter().for_each(|client| _ = self.close_unless_listed(client));
             driver.peers().open_links().spread(self);
             driver.upkeep_due().notify(1);
         }
+        result?;
         saved.map_err(|error| format!("{error}. The change is in effect, but is not durable on this peer"))
     }
 
     /// Returns whether the link stays open.
     pub(crate) fn close_unless_listed(&self, link: &LinkSender) -> bool {
         self.shared.list().is_none_or(|current| link.close_unless_in(&current))
+    }
+
+    fn keeper(&self) -> MutexGuard<'_, Keeper> {
+        self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

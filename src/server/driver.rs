@@ -111,13 +111,14 @@ struct DriverState {
 impl Driver {
     /// Creates the driver and executes `outputs`, which the node produced on startup.
     pub(super) fn new(
-        node: Node,
+        mut node: Node,
         disk: Disk,
         outputs: Vec<Output>,
         peers: Peers,
         access: Option<Access>,
         clock: Clock,
     ) -> Arc<Driver> {
+        access.iter().filter_map(|access| access.shared.list()).for_each(|list| node.set_access_list(list));
         let state = DriverState {
             node,
             disk: Some(disk),

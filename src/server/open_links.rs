@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use starling_core::access::{Grant, ListHash};
+use starling_core::access::{Grant, ListHash, ListPart};
 use starling_core::codec;
 use starling_core::id::NodeId;
-use starling_core::wire::link::{Authentication, LinkMessage};
+use starling_core::wire::link::LinkMessage;
 use starling_core::wire::peer::PeerMessage;
+use starling_protocol::access::Exchange;
 use starling_transport::link::{CloseCode, LinkSender};
 
 use super::access::Access;
@@ -25,10 +26,9 @@ struct Table {
 struct OpenLink {
     sender: LinkSender,
     node: NodeId,
-    /// The other side's latest word.
-    theirs: Authentication,
-    /// The version of the access list that the other side knows this one to have.
-    sent: Option<ListHash>,
+    /// Whether the other side has its own CA, and so can never have an access list.
+    has_own_ca: bool,
+    exchange: Exchange,
     /// The address that the other side was last told.
     seen_as: Option<SocketAddr>,
 }
@@ -44,17 +44,17 @@ pub(crate) fn send(link: &LinkSender, message: LinkMessage) -> bool {
 }
 
 impl OpenLinks {
-    /// Adds a link. Unless `sent` is the current version of the access list, that list is the next message on the link.
+    /// Adds a link. If the exchange has a part of the access list to send, that is the next message on the link.
     pub(crate) fn register(
         &self,
         sender: &LinkSender,
         node: NodeId,
-        theirs: Authentication,
-        sent: Option<ListHash>,
+        has_own_ca: bool,
+        exchange: Exchange,
         access: Option<&Access>,
     ) -> Registration {
         let (mut table, mut link) =
-            (self.lock(), OpenLink { sender: sender.clone(), node, theirs, sent, seen_as: None });
+            (self.lock(), OpenLink { sender: sender.clone(), node, has_own_ca, exchange, seen_as: None });
         link.catch_up(access);
         table.last_id += 1;
         let id = table.last_id;
@@ -70,16 +70,14 @@ impl OpenLinks {
         self.lock().links.values().any(|link| link.sender.close_reason().is_none())
     }
 
-    /// Sends the current version of the access list on every link.
+    /// Sends the changes of the access list on every link.
     pub(crate) fn spread(&self, access: &Access) {
         self.lock().links.values_mut().for_each(|link| link.catch_up(Some(access)));
     }
 
     /// Whether all connected nodes have said that they have this version of the list.
     pub(crate) fn all_have(&self, hash: ListHash) -> bool {
-        let has = |link: &OpenLink| {
-            link.theirs == Authentication::List(hash) || link.sender.close_reason().is_some()
-        };
+        let has = |link: &OpenLink| link.exchange.has(hash) || link.sender.close_reason().is_some();
         self.lock().links.values().all(has)
     }
 
@@ -90,7 +88,7 @@ impl OpenLinks {
                 link.sender.peer_certificate().and_then(|peer| peer.key_id()),
                 link.sender.identity().name(),
             );
-            let key = key.filter(|_| link.theirs != Authentication::OwnCa);
+            let key = key.filter(|_| !link.has_own_ca);
             key.map(|key| (Grant::peer(key, name), link.node)).ok_or_else(|| name.to_owned())
         };
         self.lock().links.values().map(peer).collect()
@@ -112,13 +110,12 @@ impl OpenLinks {
 }
 
 impl OpenLink {
-    /// Sends the access list unless the link has had this version. The list has the CA's key, so the link is first checked
-    /// against the very version that it would get, and closed if that does not allow it.
+    /// Closes the link unless the current access list admits it, and otherwise sends what has changed.
     fn catch_up(&mut self, access: Option<&Access>) {
         if let Some(current) = access.and_then(|access| access.shared.list())
-            && self.sent.replace(current.hash) != Some(current.hash)
             && self.sender.close_unless_in(&current)
-            && !send(&self.sender, LinkMessage::List(Box::new(current.list.clone())))
+            && let Some(part) = self.exchange.next_part(&current)
+            && !send(&self.sender, LinkMessage::List(Box::new(part)))
         {
             self.sender.close(CloseCode::BUSY, "cannot queue the access list");
         }
@@ -126,8 +123,8 @@ impl OpenLink {
 }
 
 impl Registration {
-    pub(crate) fn set_theirs(&self, hash: ListHash) {
-        self.links.lock().links.entry(self.id).and_modify(|link| link.theirs = Authentication::List(hash));
+    pub(crate) fn on_part(&self, part: &ListPart) {
+        self.links.lock().links.entry(self.id).and_modify(|link| link.exchange.on_part(part));
     }
 }
 

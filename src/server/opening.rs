@@ -3,7 +3,7 @@
 //! of removals before it gets any other message, and a forked copy of the cluster cannot change the list.
 
 use std::sync::Weak;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_core::codec;
@@ -11,6 +11,7 @@ use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::link::{Authentication, LinkMessage};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::run_history::{HistoryCheck, RunHistory};
+use starling_protocol::access::Exchange;
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
 use starling_transport::runtime::within;
 
@@ -22,11 +23,17 @@ use super::open_links::{Registration, send};
 /// A refused link stays open for this long, so that the peer gets this node's history and reaches its own verdict.
 const CLOSE_AFTER: Duration = Duration::from_millis(500);
 
+/// A long access list may take this long on a slow line, provided that its packets keep arriving.
+const RECEIVE_MAX: Duration = Duration::from_secs(120);
+
+/// At most this many packets arrive within [`HELLO_TIMEOUT`] on a link that carries nothing.
+const KEEP_ALIVES_MAX: u64 = 10;
+
 /// Returns `None` if the link must not be used, and has been closed. `frames` are those that followed the peer's hello,
 /// and any that arrive meanwhile are appended.
 pub(super) async fn check(
     driver: &Weak<Driver>,
-    [own, peer]: [&Hello; 2],
+    peer: &Hello,
     (sender, receiver): (&LinkSender, &mut LinkReceiver),
     frames: &mut Vec<Bytes>,
 ) -> Option<Registration> {
@@ -34,7 +41,7 @@ pub(super) async fn check(
         .upgrade()
         .and_then(|driver| Some((driver.run_history(peer.node)?, Access::authentication(driver.access()))))?;
     let _ = sender.push(|out| codec::encode_into(&PeerMessage::RunHistory(history.clone()), out));
-    send(sender, LinkMessage::Authenticates(ours));
+    send(sender, LinkMessage::Authenticates(ours.clone()));
     let PeerMessage::RunHistory(their_history) = receive((sender, receiver), frames, 0).await? else {
         return unexpected(sender);
     };
@@ -48,21 +55,22 @@ pub(super) async fn check(
     };
 
     // The link is registered first, so that it misses no later change of the list.
-    let common =
-        if let (true, Authentication::List(hash)) = (ours == theirs, ours) { Some(hash) } else { None };
-    let strong = driver.upgrade()?;
+    let digest = |side| if let Authentication::List(digest) = side { Some(digest) } else { None };
+    let has_own_ca = theirs == Authentication::OwnCa;
+    let exchange = Exchange::new(digest(ours).as_ref(), digest(theirs));
+    let (strong, awaits_part) = (driver.upgrade()?, exchange.awaits_part());
     let (links, access) = (strong.peers().open_links(), strong.access());
-    let registration = links.register(sender, peer.node, theirs, common, access);
+    let registration = links.register(sender, peer.node, has_own_ca, exchange, access);
     let Some(access) = access else { return Some(registration) };
-    if matches!(theirs, Authentication::List(_)) && ours != theirs {
-        let PeerMessage::Link(LinkMessage::List(list)) = receive((sender, receiver), frames, 2).await? else {
+    if awaits_part {
+        let PeerMessage::Link(LinkMessage::List(part)) = receive((sender, receiver), frames, 2).await? else {
             return unexpected(sender);
         };
-        // The key may have been revoked since the handshake.
-        access.close_unless_listed(sender).then_some(())?;
-        access.merge(&strong, *list).await;
+        registration.on_part(&part);
+        access.receive(sender, part.entries);
+        let _ = access.update(&strong, None).await;
     }
-    access.add_nodes(&strong, sender, [own.node, peer.node]).await;
+    access.on_link(&strong, sender, peer.node).await;
     access.close_unless_listed(sender).then_some(registration)
 }
 
@@ -112,10 +120,17 @@ async fn receive(
     frames: &mut Vec<Bytes>,
     index: usize,
 ) -> Option<PeerMessage> {
+    let began = Instant::now();
     while frames.len() <= index {
-        if !matches!(within(HELLO_TIMEOUT, receiver.next_batch(frames)).await, Some(Ok(()))) {
-            sender.close(CloseCode::TOO_SLOW, "timed out waiting for the link's first messages");
-            return None;
+        let datagrams = sender.datagrams_received();
+        match within(HELLO_TIMEOUT, receiver.next_batch(frames)).await {
+            Some(Ok(())) => {}
+            None if sender.datagrams_received() > datagrams + KEEP_ALIVES_MAX
+                && began.elapsed() < RECEIVE_MAX => {}
+            _ => {
+                sender.close(CloseCode::TOO_SLOW, "timed out waiting for the link's first messages");
+                return None;
+            }
         }
     }
     codec::decode(&frames[index]).map_or_else(|_| unexpected(sender), Some)

@@ -42,10 +42,10 @@ fn on_link_message(
 ) {
     match message {
         LinkMessage::Authenticates(_) => {}
-        LinkMessage::List(list) => {
-            registration.set_theirs(list.hash());
+        LinkMessage::List(part) => {
+            registration.on_part(&part);
             if let Some(access) = driver.access() {
-                access.receive(sender, *list);
+                access.receive(sender, part.entries);
             }
             driver.upkeep_due().notify(1);
         }

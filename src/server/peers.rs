@@ -282,8 +282,7 @@ impl Peers {
                 sender.close(CloseCode::DONE, "the node connected to itself");
             }
             Ok((hello, mut early_frames)) => {
-                let checked =
-                    opening::check(&driver, [&own, &hello], (&sender, &mut receiver), &mut early_frames);
+                let checked = opening::check(&driver, &hello, (&sender, &mut receiver), &mut early_frames);
                 let Some(registration) = checked.await else { return };
                 let Some(strong) = driver.upgrade() else { return };
                 let peer_link = strong.peers().register(&own, &hello, hello.node, &sender);
@@ -511,7 +510,7 @@ async fn dial_and_serve(driver: Weak<Driver>, addresses: Vec<SocketAddr>, target
     if let Some(access) =
         strong.access().filter(|_| failures.iter().any(|failure| matches!(failure, DialFailure::Revoked(_))))
     {
-        access.on_refused();
+        access.on_refused(strong.now());
     }
     let problem = failures.iter().filter_map(DialFailure::problem).collect::<Vec<_>>().join("; ");
     let mut table = peers.lock();
@@ -532,7 +531,7 @@ pub(super) fn serve_other_node(driver: &Weak<Driver>, dialled: Dialled) {
 /// `None` if no messages are queued.
 async fn start_link(driver: Weak<Driver>, target: Option<Target>, dialled: Dialled) {
     let Dialled { address, own, hello, sender, mut receiver, mut early_frames } = dialled;
-    let checked = opening::check(&driver, [&own, &hello], (&sender, &mut receiver), &mut early_frames).await;
+    let checked = opening::check(&driver, &hello, (&sender, &mut receiver), &mut early_frames).await;
     let Some(strong) = driver.upgrade() else { return };
     let peers = strong.peers();
     let Some(registration) = checked else {

@@ -73,9 +73,10 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
     let (sender, mut receiver) = (link.sender, link.receiver);
     let (Some(strong), Some(certificate)) = (driver.upgrade(), sender.peer_certificate()) else { return };
     let scope = match strong.peers().endpoint().credentials().list() {
-        Some(list) => {
-            list.admit(&certificate).ok().filter(|(listed, _)| *listed == identity).map(|(_, scope)| scope)
-        }
+        Some(list) => starling_transport::access::admit(&list, &certificate)
+            .ok()
+            .filter(|(listed, _)| *listed == identity)
+            .map(|(_, scope)| scope),
         None => certificate.scope(),
     };
     let Some(scope) = scope else { return sender.close(CloseCode::DONE, "the access list has changed") };

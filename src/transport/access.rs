@@ -4,7 +4,6 @@
 //! holds the certificate's key, and the [endpoint](crate::endpoint) looks that key up after the handshake. A refusal
 //! therefore arrives encrypted, and nobody else can forge one.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -13,7 +12,7 @@ use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use starling_core::access::{AccessList, Grant, KeyId, Kind, ListHash, Rights};
+use starling_core::access::{AccessList, Grant, KeyId, Kind, NotAdmitted, Rights, Snapshot};
 
 use crate::authority::Issued;
 use crate::certificate::{Credentials, CredentialsError, PeerCertificate};
@@ -41,43 +40,24 @@ pub fn from_rights(rights: &Rights) -> Option<(Role, Scope)> {
     Some((role, scope))
 }
 
-/// One version of the list, indexed for lookups.
-#[derive(Debug)]
-pub struct Snapshot {
-    pub list: AccessList,
-    pub hash: ListHash,
-    pub valid: BTreeMap<KeyId, Grant>,
-}
-
-impl Snapshot {
-    fn of(list: AccessList) -> Arc<Snapshot> {
-        let valid = list.valid().into_iter().map(|(id, grant)| (id, grant.clone())).collect();
-        Arc::new(Snapshot { hash: list.hash(), valid, list })
-    }
-
-    /// The holder of a certificate's key and the keys that it may use, or the code and reason for refusing it.
-    pub fn admit(
-        &self,
-        certificate: &PeerCertificate,
-    ) -> Result<(Identity, Scope), (CloseCode, &'static str)> {
-        let key = certificate.key_id();
-        let holder =
-            key.and_then(|key| self.valid.get(&key)).and_then(|Grant { name, kind, .. }| match kind {
-                Kind::Peer { .. } => Some((
-                    Identity::Node { cluster: self.list.cluster.clone(), name: name.clone() },
-                    Scope::default(),
-                )),
-                Kind::Client(rights) => from_rights(rights)
-                    .map(|(role, scope)| (Identity::Client { role, name: name.clone() }, scope)),
-                Kind::Token(_) | Kind::Ca(_) => None,
-            });
-        holder.ok_or_else(|| match key.and_then(|key| self.list.grant(key)) {
-            Some(_) => (CloseCode::REVOKED, REVOKED),
-            None => (
-                CloseCode::FORBIDDEN,
-                "the key is not in the cluster's access list; `starling invite` on a peer adds one",
-            ),
-        })
+/// The holder of a certificate's key and the keys that it may use, or the code and reason for refusing it.
+pub fn admit(
+    list: &Snapshot,
+    certificate: &PeerCertificate,
+) -> Result<(Identity, Scope), (CloseCode, &'static str)> {
+    let unknown = (
+        CloseCode::FORBIDDEN,
+        "the key is not in the cluster's access list; `starling invite` on a peer adds one",
+    );
+    match list.admit(certificate.key_id().ok_or(unknown)?) {
+        Ok(Grant { name, kind: Kind::Peer { .. }, .. }) => {
+            Ok((Identity::Node { cluster: list.list.cluster.clone(), name: name.clone() }, Scope::default()))
+        }
+        Ok(Grant { name, kind: Kind::Client(rights), .. }) => from_rights(rights)
+            .map(|(role, scope)| (Identity::Client { role, name: name.clone() }, scope))
+            .ok_or(unknown),
+        Ok(_) | Err(NotAdmitted::Unknown) => Err(unknown),
+        Err(NotAdmitted::Revoked) => Err((CloseCode::REVOKED, REVOKED)),
     }
 }
 
@@ -121,8 +101,7 @@ impl SharedAccess {
         self.read().list.clone()
     }
 
-    pub fn set_list(&self, list: AccessList) {
-        let snapshot = Snapshot::of(list);
+    pub fn set_list(&self, snapshot: Arc<Snapshot>) {
         self.0.state.write().unwrap_or_else(PoisonError::into_inner).list = Some(snapshot);
         self.0.list_changed.notify(usize::MAX);
     }

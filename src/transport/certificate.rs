@@ -15,11 +15,11 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use starling_core::access::{AccessList, KeyId};
+use starling_core::access::{AccessList, KeyId, Snapshot};
 use starling_core::id::ClusterId;
 use thiserror::Error;
 
-use super::access::{SharedAccess, Snapshot, key_id};
+use super::access::{SharedAccess, admit, key_id};
 use super::authority::Issued;
 use super::authority::cluster_ca::is_cluster_ca;
 use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
@@ -230,9 +230,7 @@ impl Credentials {
             &Source::in_memory(FileRole::Key, &issued.key),
             list.is_some(),
         )?;
-        let key = PeerCertificate(credentials.chain.clone())
-            .key_id()
-            .ok_or_else(|| certificate.unusable("it is malformed"))?;
+        let key = credentials.key_id().ok_or_else(|| certificate.unusable("it is malformed"))?;
         let certified = Credentials::certified_key(&issued)?;
         credentials.authorities.access = Some(SharedAccess::new(key, list, issued, certified));
         Ok(credentials)
@@ -294,6 +292,13 @@ impl Credentials {
         &self.identity
     }
 
+    /// The id of the certificate's key in an access list.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_id(&self) -> Option<KeyId> {
+        PeerCertificate(self.chain.clone()).key_id()
+    }
+
     /// Returns the validity period. Once it ends, new connections fail and nodes reject the client's
     /// requests.
     #[must_use]
@@ -313,7 +318,7 @@ impl Credentials {
     #[must_use]
     pub fn holder(&self, peer: &PeerCertificate) -> Option<(Identity, Scope)> {
         if let Some(list) = self.list() {
-            return list.admit(peer).ok();
+            return admit(&list, peer).ok();
         }
         let (leaf, intermediates) = peer.0.split_first()?;
         self.authorities.check_dialler(leaf, intermediates, UnixTime::now()).ok()?;

@@ -254,9 +254,11 @@ impl LinkSender {
     }
 
     /// Closes the link unless this version of the access list allows the other side's key. Returns whether it does.
-    pub fn close_unless_in(&self, list: &super::access::Snapshot) -> bool {
+    pub fn close_unless_in(&self, list: &starling_core::access::Snapshot) -> bool {
         let certificate = self.peer_certificate().unwrap_or(super::certificate::PeerCertificate(Vec::new()));
-        list.admit(&certificate).inspect_err(|(code, reason)| self.close(*code, reason)).is_ok()
+        super::access::admit(list, &certificate)
+            .inspect_err(|(code, reason)| self.close(*code, reason))
+            .is_ok()
     }
 
     /// The other side's certificate.

@@ -164,7 +164,9 @@ pub(super) fn peer_identity_and_protocol(
     let certificate = peer_certificate(connection).filter(|chain| !chain.0.is_empty());
     let certificate = certificate.ok_or_else(|| (CloseCode::FORBIDDEN, NO_CERTIFICATE.to_owned()))?;
     let identity = match access.and_then(SharedAccess::list) {
-        Some(list) => list.admit(&certificate).map_err(|(code, reason)| (code, reason.to_owned()))?.0,
+        Some(list) => {
+            crate::access::admit(&list, &certificate).map_err(|(code, reason)| (code, reason.to_owned()))?.0
+        }
         None => Identity::of_certificate(&certificate.0[0])
             .map_err(|error| (CloseCode::FORBIDDEN, error.to_string()))?,
     };

@@ -142,6 +142,7 @@ fn the_protocol_components_and_the_client_have_no_cycles() {
         "protocol::repair",
         "protocol::ring_change",
         "client",
+        "admin",
     ] {
         let files = imports(root);
         assert!(files.values().flatten().count() > 15, "too few imports were found in {root}");

@@ -11,7 +11,7 @@ use starling_core::id::{Actor, NodeId};
 use starling_core::planted::{self, Planted};
 use starling_core::ring::RingMember;
 use starling_core::ring::disk_space::DiskSpace;
-use starling_core::ring::version::{RingMembers, RingVersion, VersionedRing};
+use starling_core::ring::version::{LostMembers, RingMembers, RingVersion, VersionedRing};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::boot::LogProgress;
@@ -212,7 +212,7 @@ impl Cluster {
         self.with(id, |agreement, now, out| {
             let ring = agreement.newest();
             let next = match choice {
-                0 => ring.cancel(),
+                0 => ring.cancel(LostMembers::Return),
                 _ if wanted.is_empty() => None,
                 _ => ring
                     .enter_joint()

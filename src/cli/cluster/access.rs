@@ -4,29 +4,21 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_admin::{OWN_CA, Operator};
 use starling_client::{AskError, Client, Code, ConnectOptions, Name};
-use starling_core::access::{AccessList, Grant, KeyId, Kind};
+use starling_core::access::AccessList;
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
-use starling_transport::access::REVOKED;
 use starling_transport::saved_clusters::is_running;
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::connector::Connector;
 use crate::args::saved_clusters;
 use crate::failure::Failure;
-use crate::requests::session::ask_problem;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long peers that are running may take to confirm a revocation, or to convert.
-const CONFIRMATION_WAIT: Duration = Duration::from_secs(3);
+/// How long peers that are running may take to convert.
 const CONVERSION_WAIT: Duration = Duration::from_secs(20);
-
-pub(crate) const NOT_ENABLED: &str =
-    "this cluster has no access list yet: run `starling access enable` on a peer";
-
-const OWN_CA: &str = "this cluster authenticates by its own CA, and has no access list. Add nodes and clients with \
-                      `starling init DIR`, or with `starling cert` and `starling token add`";
 
 /// A connection for the access list.
 pub(crate) struct Access {
@@ -49,50 +41,27 @@ impl Access {
         Name::new(identity.name()).ok().filter(|_| identity.is_node())
     }
 
-    /// Asks this machine's peer if it is up, since the others may be cut off, or about to be removed.
-    pub(crate) fn ask(&self, request: AccessRequest) -> Result<AccessAnswer, AskError> {
-        let is_up = |name: &Name| {
-            self.client.members().iter().any(|member| member.entry.name == *name && member.reachable)
-        };
-        block_on(self.client.access(self.own_peer().filter(is_up).as_ref(), request))
+    /// `via` is the node that gets the first question about the ring.
+    pub(crate) fn operator(&self, via: Option<Name>) -> Operator {
+        Operator::new(
+            self.client.clone(),
+            self.own_peer().zip(self.connector.options.credentials.key_id()),
+            via,
+        )
     }
 
     /// The list after this request. Fails if the cluster has none.
     pub(crate) fn list_after(&self, request: AccessRequest) -> Result<AccessList, Failure> {
-        match self.ask(request).map_err(|error| Failure::Failed(ask_problem(error).message))? {
-            AccessAnswer::List(list) => Ok(list),
-            AccessAnswer::Convertible { .. } => Err(Failure::failed(NOT_ENABLED)),
-            AccessAnswer::OwnCa => Err(Failure::failed(OWN_CA)),
-        }
+        Ok(block_on(self.operator(None).list_after(request))?)
     }
 
     pub(crate) fn list(&self) -> Result<AccessList, Failure> {
         self.list_after(AccessRequest::Show)
     }
 
-    pub(crate) fn revoke(&self, ids: Vec<KeyId>) -> Result<AccessList, Failure> {
-        self.list_after(AccessRequest::Revoke { ids, members: false })
-    }
-
-    /// Waits briefly for all peers to confirm the list's revocations, and names those that have not.
-    pub(crate) fn wait_for_confirmations(&self) -> Result<AccessList, Failure> {
-        let began = Instant::now();
-        loop {
-            let list = self.list()?;
-            let Some(warning) = unconfirmed_text(&list) else { return Ok(list) };
-            if began.elapsed() > CONFIRMATION_WAIT {
-                eprintln!(
-                    "warning: {warning}. A peer learns of it as soon as it reaches another; see `starling status`"
-                );
-                return Ok(list);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
     /// Converts the connected peers, and reconnects with the key of the one on this machine. Safe to repeat.
     pub(crate) fn enable(self) -> Result<Access, Failure> {
-        let directory = match self.ask(AccessRequest::Show).map_err(Failure::failed)? {
+        let directory = match block_on(self.operator(None).ask(AccessRequest::Show))? {
             AccessAnswer::Convertible { directory } => directory.map(std::path::PathBuf::from),
             AccessAnswer::List(list) if list.ca().is_some() => return Ok(self),
             AccessAnswer::List(_) => self.connector.peer_directory(),
@@ -150,21 +119,15 @@ impl Access {
 }
 
 /// Names the peers that may still accept a revoked key or token.
-pub(crate) fn unconfirmed_text(list: &AccessList) -> Option<String> {
-    let peers = Vec::from_iter(list.unconfirmed());
+pub(crate) fn unconfirmed_text<'a>(peers: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    let peers = Vec::from_iter(peers);
     (!peers.is_empty()).then(|| format!("the latest revocation is not confirmed by {}", peers.join(", ")))
 }
 
-/// Whether an error says that the cluster has revoked this command's key.
-pub(crate) fn is_revoked(message: &str) -> bool {
-    message.contains(REVOKED)
-}
-
-pub(crate) fn kind_name(grant: &Grant) -> &'static str {
-    match grant.kind {
-        Kind::Peer { .. } => "peer",
-        Kind::Client(_) => "client",
-        Kind::Token(_) => "token",
-        Kind::Ca(_) => "CA",
+pub(crate) fn warn_of_unconfirmed<'a>(peers: impl IntoIterator<Item = &'a str>) {
+    if let Some(warning) = unconfirmed_text(peers) {
+        eprintln!(
+            "warning: {warning}. A peer learns of it as soon as it reaches another; see `starling status`"
+        );
     }
 }

@@ -7,7 +7,6 @@ use starling_core::wire::count::Count;
 use starling_core::wire::ring::RingWait;
 
 use super::links::missing_links;
-use super::ring_change::ask;
 use super::status::ask_nodes;
 use crate::output::node_names::NodeNames;
 
@@ -23,7 +22,7 @@ pub(crate) struct Settled {
 pub(crate) fn check_settled(client: &Client) -> Result<Settled, String> {
     let mut leader = None;
     // This only finds the leader. A node without a cluster knows none.
-    let ring = ask(client, &mut leader, &RingRequest::QUESTION);
+    let ring = block_on(starling_admin::ask_leader(client, &mut leader, &RingRequest::QUESTION));
     let of_leader = leader.as_ref().and_then(|leader| block_on(client.topology_of(leader)).ok());
     let mut topology =
         of_leader.map_or_else(|| block_on(client.topology()), Ok).map_err(|error| error.to_string())?;

@@ -1,44 +1,17 @@
 //! Reports the progress of a ring change, and what it is waiting for.
 
 use futures_lite::future::block_on;
+use starling_admin::ask_leader;
 use starling_client::Client;
 use starling_core::id::NodeId;
-use starling_core::ring::entry::Name;
 use starling_core::ring::version::RingStage;
-use starling_core::wire::client::{Problem, RingAnswer, RingRequest};
+use starling_core::wire::client::{RingAnswer, RingRequest};
 use starling_core::wire::count::Count;
 use starling_core::wire::ring::RingWait;
 
 use super::copying::CopyProgress;
 use super::status::{Answers, space_wait_note, total};
 use crate::output::node_names::NodeNames;
-use crate::requests::session::ask_problem;
-
-/// Sends a request to the ring-change leader. If the leader is not known yet, any node is asked first.
-pub(crate) fn ask(
-    client: &Client,
-    leader: &mut Option<Name>,
-    request: &RingRequest,
-) -> Result<RingAnswer, Problem> {
-    let answer = block_on(client.ring(leader.as_ref(), request.clone())).map_err(ask_problem);
-    let answer = answer.inspect_err(|_| *leader = None)?;
-    let name_of = |node| {
-        let members = client.members();
-        members.into_iter().find(|member| member.entry.id == node).map(|member| member.entry.name)
-    };
-    // A peer that is being removed is shut out at once, and then learns nothing more. Its successor is next in the ring.
-    let stays = |node: &NodeId| !answer.ring.is_dispensable(*node);
-    let is_up =
-        |node: &NodeId| client.members().iter().any(|member| member.entry.id == *node && member.reachable);
-    let successor = || answer.ring.members().ids().filter(stays).find(is_up);
-    let leads =
-        answer.leader.and_then(|leader| Some(leader).filter(stays).or_else(successor)).and_then(name_of);
-    if leads.is_none() || leads == *leader {
-        return Ok(answer);
-    }
-    *leader = leads;
-    block_on(client.ring(leader.as_ref(), request.clone())).map_err(ask_problem)
-}
 
 /// Describes the current stage of a change, and how much of it is left.
 pub(crate) fn progress_text(statuses: &Answers, answer: &RingAnswer) -> String {
@@ -83,7 +56,8 @@ pub(crate) fn wait_text(client: &Client, statuses: &Answers, wait: Option<&RingW
 /// Describes the ring change in progress: its stage, which nodes join or leave, how much has been copied, and
 /// what blocks the next step. Returns `None` if there is no change and no node is waiting to join.
 pub(crate) fn change_text(client: &Client, statuses: &Answers) -> Option<String> {
-    let RingAnswer { ring, waits_for, .. } = ask(client, &mut None, &RingRequest::QUESTION).ok()?;
+    let RingAnswer { ring, waits_for, .. } =
+        block_on(ask_leader(client, &mut None, &RingRequest::QUESTION)).ok()?;
     let names = NodeNames::of_members(&client.members());
     let list = |nodes: Vec<NodeId>, what: &str| {
         (!nodes.is_empty()).then(|| format!("{} {what}", names.all(&nodes).join(", ")))

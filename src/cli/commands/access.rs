@@ -1,13 +1,13 @@
 //! `starling access`: who may use a cluster of peers.
 
+use futures_lite::future::block_on;
 use starling_client::{Phase, Role, Scope};
 use starling_core::access::{AccessList, Grant, Kind};
-use starling_core::wire::access::AccessRequest;
 use starling_transport::access::from_rights;
 use starling_transport::validity::format_utc;
 
 use crate::args::connection::ConnectionArgs;
-use crate::cluster::access::{Access, kind_name};
+use crate::cluster::access::{Access, warn_of_unconfirmed};
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns, escape};
 
@@ -63,8 +63,7 @@ impl AccessCommand {
                 ca.certificate.lines().for_each(output::line);
             }
             What::RotateCa(connection) => {
-                let access = Access::connect(&connection)?;
-                access.list_after(AccessRequest::RotateCa)?;
+                block_on(Access::connect(&connection)?.operator(None).rotate_ca())?;
                 output::line(
                     "replaced the CA. Peers follow by themselves. Clients need the new one: on a peer, run `starling \
                      access ca`, and save its output as their ca.pem",
@@ -113,16 +112,15 @@ pub(super) fn revoke(
             "{name} is a peer: use `starling members leave {name}`, or `remove`"
         )));
     }
-    access.revoke(grants.iter().map(|grant| grant.id).collect())?;
-    access.wait_for_confirmations()?;
-    output::line(&format!("revoked the {} {name}", kind_name(first)));
+    warn_of_unconfirmed(block_on(access.operator(None).revoke(&grants))?.unconfirmed());
+    output::line(&format!("revoked the {} {name}", first.kind_name()));
     Ok(())
 }
 
 /// The valid grants that are `wanted`.
 pub(super) fn table(list: &AccessList, wanted: fn(&Grant) -> bool) -> String {
     let mut grants = Vec::from_iter(list.valid().into_values().filter(|grant| wanted(grant)));
-    grants.sort_by_key(|grant| (!grant.is_peer(), kind_name(grant), &grant.name));
+    grants.sort_by_key(|grant| (!grant.is_peer(), grant.kind_name(), &grant.name));
     let mut columns = Columns::new(&["name", "kind", "role", "expires", "issuer", "prefixes"]);
     for grant in grants {
         let (rights, expires) = match &grant.kind {
@@ -135,7 +133,7 @@ pub(super) fn table(list: &AccessList, wanted: fn(&Grant) -> bool) -> String {
         let [name, issuer] = [&grant.name, issuer].map(|name| escape::controls(name).into_owned());
         columns.row([
             name,
-            kind_name(grant).to_owned(),
+            grant.kind_name().to_owned(),
             role.to_string(),
             expiry_text(expires),
             issuer,

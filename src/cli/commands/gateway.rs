@@ -13,12 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::{block_on, or, zip};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use starling_core::access::Snapshot;
 use starling_http::Sidecar;
 use starling_http::tokens::Tokens;
 use starling_redis::{Access, Address, Listener, Options, Pipelines};
 use starling_server::config::{LogConfig, LogFormat};
 use starling_server::signals::Signals;
-use starling_transport::access::Snapshot;
 use starling_transport::address::{HTTP_PORT, REDIS_PORT};
 use starling_transport::latch::Latch;
 

@@ -2,11 +2,10 @@
 
 mod address;
 mod change;
-mod eviction;
-mod leader;
 pub(crate) mod matrix;
 mod ok_to_stop;
 mod preview;
+mod progress;
 
 use std::collections::BTreeMap;
 

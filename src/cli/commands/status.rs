@@ -127,7 +127,7 @@ impl StatusArgs {
         let health = ClusterHealth { ring_change: change_text(client, &answers), copying, ..health };
         let settings = SettingsReport::ask(client, &answers);
         let unconfirmed = match block_on(client.access(None, AccessRequest::Show)) {
-            Ok(AccessAnswer::List(list)) => unconfirmed_text(&list),
+            Ok(AccessAnswer::List(list)) => unconfirmed_text(list.unconfirmed()),
             _ => None,
         };
         let verdict =

@@ -1,36 +1,7 @@
-//! Maps node IDs to names for display.
+//! Finds and shows nodes by their names.
 
-use std::collections::BTreeMap;
-
-use starling_core::id::NodeId;
+pub(crate) use starling_admin::{NodeNames, natural_order};
 use starling_core::wire::client::MemberView;
-
-/// Node names by ID. A node whose name is unknown is shown by its ID.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeNames(BTreeMap<NodeId, String>);
-
-impl NodeNames {
-    pub(crate) fn of_members(members: &[MemberView]) -> NodeNames {
-        members.iter().map(|member| (member.entry.id, member.entry.name.as_str().to_owned())).collect()
-    }
-
-    /// Whether the node's name is known.
-    pub(crate) fn knows(&self, node: NodeId) -> bool {
-        self.0.contains_key(&node)
-    }
-
-    /// The name of a node, or its id.
-    pub(crate) fn of(&self, node: NodeId) -> String {
-        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
-    }
-
-    /// The names of several nodes, sorted so that equal results print identically.
-    pub(crate) fn all(&self, nodes: &[NodeId]) -> Vec<String> {
-        let mut names: Vec<_> = nodes.iter().map(|node| self.of(*node)).collect();
-        names.sort();
-        names
-    }
-}
 
 /// Finds a member by exact name, or else by a case-insensitive match if there is exactly one.
 pub(crate) fn find_member<'a>(
@@ -40,16 +11,4 @@ pub(crate) fn find_member<'a>(
     let same = members.clone().find(|member| member.entry.name.as_str() == name);
     let mut alike = members.filter(|member| member.entry.name.as_str().eq_ignore_ascii_case(name));
     same.or_else(|| alike.next().filter(|_| alike.next().is_none()))
-}
-
-/// A sort key that puts n2 before n10, by comparing trailing digits as a number.
-pub(crate) fn natural_order(name: &str) -> (String, u64, String) {
-    let text = name.trim_end_matches(|c: char| c.is_ascii_digit());
-    (text.to_owned(), name[text.len()..].parse().unwrap_or(0), name.to_owned())
-}
-
-impl FromIterator<(NodeId, String)> for NodeNames {
-    fn from_iter<I: IntoIterator<Item = (NodeId, String)>>(pairs: I) -> NodeNames {
-        NodeNames(pairs.into_iter().collect())
-    }
 }

@@ -6,6 +6,7 @@ use thiserror::Error;
 use super::member::{RingMember, Weight, Zone};
 use super::replicas::{ReplicaChange, Replicas};
 use super::version::{BadRingChange, RingMembers, RingStage, VersionedRing};
+use crate::access::KeyId;
 use crate::id::NodeId;
 
 /// One change requested by an operator. Several edits can be combined into one ring change. Edits are
@@ -45,6 +46,8 @@ pub enum RingEdit {
     },
     /// Changes the replication factor. Of several such edits, the last one counts.
     Replicas(Replicas),
+    /// Revokes the key of a peer that is outside the ring. This takes a version of its own, before the other edits.
+    ShutOut(KeyId),
 }
 
 impl RingEdit {
@@ -58,6 +61,7 @@ impl RingEdit {
                 self.leaving().is_some_and(|node| ring.is_retired(node))
             }
             RingEdit::Set { .. } => true,
+            RingEdit::ShutOut(key) => ring.shut_out_keys().contains(key),
             RingEdit::Replicas(count) => ring.replicas(initial) == *count && ring.replica_change().is_none(),
         }
     }
@@ -75,7 +79,9 @@ impl RingEdit {
             RingEdit::Remove { node, .. }
             | RingEdit::GiveUp { node }
             | RingEdit::Replace { old: node, .. } => Some(*node),
-            RingEdit::Add { .. } | RingEdit::Set { .. } | RingEdit::Replicas(_) => None,
+            RingEdit::Add { .. } | RingEdit::Set { .. } | RingEdit::Replicas(_) | RingEdit::ShutOut(_) => {
+                None
+            }
         }
     }
 
@@ -98,6 +104,18 @@ pub enum BadEdit {
     /// The node is not a ring member.
     #[error("node {0} is not a member of the ring")]
     NoMember(NodeId),
+    /// The change could never finish without the members that it removes as lost.
+    #[error(
+        "too few members would be left to finish removing {0}, or to keep every acknowledged write. Remove fewer \
+         at once, use `starling members leave` for those that are running, or else add --data-lost"
+    )]
+    TooManyLost(NodeId),
+    /// A key that was to be shut out belongs to a node of the ring.
+    #[error("{0} has joined the ring meanwhile: use `starling members leave`, or `remove`")]
+    NotOutside(NodeId),
+    /// A key that was to be shut out may belong to this node of the ring.
+    #[error("the access list has no key for the member {0}: invite it again, or remove it, first")]
+    UnknownKey(NodeId),
     /// The resulting ring change is invalid.
     #[error(transparent)]
     Change(#[from] BadRingChange),
@@ -115,9 +133,13 @@ pub fn apply(
     if *ring.stage() != RingStage::Stable {
         return Err(BadRingChange::UnderWay.into());
     }
+    let key_of = |edit: &RingEdit| if let RingEdit::ShutOut(key) = edit { Some(*key) } else { None };
+    if let Some(next) = ring.shut_out(&Vec::from_iter(edits.iter().filter_map(key_of))) {
+        return Ok(Some(next));
+    }
     let mut members = ring.members().as_slice().to_vec();
     let mut replicas = None;
-    let (mut lost, mut released) = (Vec::new(), Vec::new());
+    let (mut lost, mut released) = (Vec::from_iter(ring.lost_members()), Vec::new());
     let mut leave = |node: NodeId, is_lost: bool| {
         match (is_lost, ring.members().contains(node)) {
             (true, true) => lost.push(node),
@@ -158,8 +180,10 @@ pub fn apply(
                 member.weight = weight.unwrap_or(member.weight);
             }
             RingEdit::Replicas(to) => replicas = Some(ReplicaChange { from: initial, to: *to }),
+            RingEdit::ShutOut(_) => {}
         }
     }
+    members.retain(|member| !ring.is_dispensable(member.node));
     let given_up = edits.iter().filter_map(RingEdit::given_up).filter(|node| ring.members().contains(*node));
     let given_up: Vec<NodeId> = given_up.collect();
     match ring.prepare_with_replicas(RingMembers::new(members)?, &lost, &given_up, replicas) {
@@ -173,6 +197,7 @@ pub fn apply(
 mod tests {
     use super::*;
     use crate::id::Place;
+    use crate::ring::version::LostMembers;
 
     fn bootstrapped(ids: &[u64]) -> VersionedRing {
         let members = ids.iter().map(|id| RingMember::new(NodeId(*id))).collect();
@@ -228,7 +253,7 @@ mod tests {
         assert_eq!(next.voters(next.given_up()), (vec![NodeId(3), NodeId(4)], 2));
         let finished = finish(&next);
         assert!(finished.given_up().is_empty() && finished.is_released(NodeId(5)));
-        assert!(next.cancel().unwrap().given_up().is_empty());
+        assert!(next.cancel(LostMembers::Return).unwrap().given_up().is_empty());
         let next = applied(&ring, &give_up(&[1, 2])).unwrap().unwrap();
         assert_eq!(next.voters(next.given_up()), ((1..=5).map(NodeId).collect(), 3), "a majority is left");
     }
@@ -260,7 +285,7 @@ mod tests {
         let preparing = set(&first, five).unwrap();
         assert!(first.can_precede(&preparing));
         assert_eq!(counts(&preparing.enter_joint().unwrap()), (three, five));
-        assert_eq!(counts(&preparing.cancel().unwrap()), (three, three));
+        assert_eq!(counts(&preparing.cancel(LostMembers::Return).unwrap()), (three, three));
         let raised = finish(&preparing);
         assert_eq!((counts(&raised), set(&raised, five)), ((five, five), None));
         assert_eq!(counts(&set(&raised, three).unwrap()), (five, three));
@@ -269,7 +294,7 @@ mod tests {
         let leaving = apply(&raised, three, &leave, |_| None).unwrap().unwrap();
         assert!(raised.can_precede(&leaving));
         assert_eq!(counts(&finish(&leaving)), (five, five));
-        let cancelled = preparing.enter_joint().unwrap().cancel().unwrap();
+        let cancelled = preparing.enter_joint().unwrap().cancel(LostMembers::Return).unwrap();
         assert!(!cancelled.can_precede(&leaving), "the factor cannot jump");
     }
 }

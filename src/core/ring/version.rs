@@ -28,6 +28,7 @@ use thiserror::Error;
 pub use self::delta::RingDelta;
 use super::member::RingMember;
 use super::replicas::{ReplicaChange, Replicas};
+use crate::access::KeyId;
 use crate::id::NodeId;
 
 /// A ring version number. Version 1 consists of the cluster's initial members.
@@ -153,8 +154,8 @@ pub struct VersionedRing {
     /// The retired nodes that may still hold the only copy of a record, sorted.
     #[serde(default)]
     handing_over: Vec<NodeId>,
-    /// The nodes that were removed as lost, sorted. Includes lost members that the current change is still
-    /// removing.
+    /// The nodes that were removed as lost, sorted. Includes the lost members that are still being
+    /// removed.
     #[serde(default)]
     lost: Vec<NodeId>,
     /// The lost members that the current change force-removes ("gives up", `--data-lost`), sorted: nothing
@@ -170,6 +171,18 @@ pub struct VersionedRing {
     /// `None` until the first change of the replication factor begins.
     #[serde(default)]
     replicas: Option<ReplicaChange>,
+    /// The keys of peers outside the ring that must be revoked, sorted. Only the ring can tell that they are not members.
+    #[serde(default)]
+    shut_out: Vec<KeyId>,
+}
+
+/// The fate of the members that a cancelled change was removing as lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LostMembers {
+    /// They are ordinary members again.
+    Return,
+    /// Their keys have been revoked, so the next change must remove them.
+    StayLost,
 }
 
 /// Why a ring change was rejected. The ring is unchanged.
@@ -210,6 +223,7 @@ impl VersionedRing {
             on_hold: Vec::new(),
             called_off_at: None,
             replicas: None,
+            shut_out: Vec::new(),
         }
     }
 
@@ -320,6 +334,23 @@ impl VersionedRing {
         self.is_released(node) || self.lost.binary_search(&node).is_ok()
     }
 
+    /// The members that are being removed as lost.
+    pub fn lost_members(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.lost.iter().copied().filter(|node| self.members.contains(*node))
+    }
+
+    /// Whether the node is a member, will be one after the change, or is still handing over its data.
+    #[must_use]
+    pub fn involves(&self, node: NodeId) -> bool {
+        self.concerns(node) || self.handing_over.contains(&node)
+    }
+
+    /// The keys that were [shut out](VersionedRing::shut_out).
+    #[must_use]
+    pub fn shut_out_keys(&self) -> &[KeyId] {
+        &self.shut_out
+    }
+
     /// The lost members that the current change removes without waiting for them.
     #[must_use]
     pub fn given_up(&self) -> &[NodeId] {
@@ -395,8 +426,8 @@ impl VersionedRing {
             return Err(BadRingChange::Retired(node));
         }
         let leaves = |node: &&NodeId| self.members.contains(**node) && !next.contains(**node);
-        if let Some(node) = lost.iter().find(|node| !leaves(node)) {
-            return Err(BadRingChange::DoesNotLeave(*node));
+        if let Some(node) = lost.iter().copied().chain(self.lost_members()).find(|node| !leaves(&node)) {
+            return Err(BadRingChange::DoesNotLeave(node));
         }
         if let Some(node) = given_up.iter().find(|node| !lost.contains(node)) {
             return Err(BadRingChange::DoesNotLeave(*node));
@@ -430,10 +461,10 @@ impl VersionedRing {
 
     /// Rolls back to the stable ring from before the change; `None` if no change is in progress.
     #[must_use]
-    pub fn cancel(&self) -> Option<VersionedRing> {
+    pub fn cancel(&self, lost: LostMembers) -> Option<VersionedRing> {
         self.next_members()?;
         let mut cancelled = self.followed_by(self.members.clone(), RingStage::Stable);
-        cancelled.lost.retain(|node| !self.members.contains(*node));
+        cancelled.lost.retain(|node| lost == LostMembers::StayLost || !self.members.contains(*node));
         cancelled.given_up.clear();
         cancelled.replicas = self.replicas.map(|change| ReplicaChange::none(change.from));
         Some(cancelled)
@@ -442,8 +473,8 @@ impl VersionedRing {
     /// An operator's [`cancel`](VersionedRing::cancel). It also puts the joining nodes on hold, so that only
     /// an explicit command admits them.
     #[must_use]
-    pub fn call_off(&self) -> Option<VersionedRing> {
-        let mut cancelled = self.cancel()?;
+    pub fn call_off(&self, lost: LostMembers) -> Option<VersionedRing> {
+        let mut cancelled = self.cancel(lost)?;
         insert(&mut cancelled.on_hold, self.joining());
         cancelled.called_off_at = Some(cancelled.version);
         Some(cancelled)
@@ -463,6 +494,14 @@ impl VersionedRing {
             insert(&mut released.lost, nodes.iter().copied());
         }
         Some(released)
+    }
+
+    /// Records that the peers with these keys may never join. Returns `None` during a change, or if no key is new.
+    #[must_use]
+    pub fn shut_out(&self, keys: &[KeyId]) -> Option<VersionedRing> {
+        let mut next = self.renumber()?;
+        insert(&mut next.shut_out, keys.iter().copied());
+        (next.shut_out != self.shut_out).then_some(next)
     }
 
     /// The same stable ring with the next number; `None` during a change. No node starts such a step, but a data
@@ -491,9 +530,9 @@ pub fn enough_replicas(replicas: &[NodeId], given_up: &[NodeId]) -> usize {
     left.min(replicas.len() - replicas.len() / 2)
 }
 
-/// Adds nodes to a sorted list without duplicates.
-fn insert(list: &mut Vec<NodeId>, nodes: impl Iterator<Item = NodeId>) {
-    list.extend(nodes);
+/// Adds items to a sorted list without duplicates.
+fn insert<T: Ord>(list: &mut Vec<T>, items: impl Iterator<Item = T>) {
+    list.extend(items);
     list.sort_unstable();
     list.dedup();
 }
@@ -519,7 +558,7 @@ mod tests {
         }
         assert!(!bootstrapped.can_precede(&joint), "a stage cannot be skipped");
         for changing in [&preparing, &joint] {
-            let cancelled = changing.cancel().unwrap();
+            let cancelled = changing.cancel(LostMembers::Return).unwrap();
             assert!(changing.can_precede(&cancelled));
             assert_eq!(
                 (cancelled.members(), cancelled.stage()),
@@ -528,7 +567,7 @@ mod tests {
             assert_eq!(changing.prepare(members(&[1])), Err(BadRingChange::UnderWay));
         }
         assert!(
-            finished.cancel().is_none()
+            finished.cancel(LostMembers::Return).is_none()
                 && finished.finish().is_none()
                 && bootstrapped.enter_joint().is_none()
         );
@@ -550,7 +589,7 @@ mod tests {
         let (left, lost) = (NodeId(3), NodeId(4));
         let preparing = bootstrapped.prepare_without(members(&[1, 2]), &[lost], &[]).unwrap();
         assert!(!preparing.is_released(lost), "it is a member until the change has ended");
-        assert!(preparing.cancel().unwrap().lost.is_empty());
+        assert!(preparing.cancel(LostMembers::Return).unwrap().lost.is_empty());
         let finished = preparing.enter_joint().unwrap().finish().unwrap();
         assert!(finished.is_lost(lost) && finished.handing_over() == [left]);
         let released = finished.release(&[left], false).unwrap();
@@ -566,7 +605,7 @@ mod tests {
     #[test]
     fn node_whose_join_was_cancelled_is_on_hold_until_admitted() {
         let preparing = VersionedRing::bootstrapped(members(&[1])).prepare(members(&[1, 2, 3])).unwrap();
-        let called_off = preparing.call_off().unwrap();
+        let called_off = preparing.call_off(LostMembers::Return).unwrap();
         assert!(preparing.can_precede(&called_off) && called_off.is_on_hold(NodeId(2)));
         assert!(called_off.was_called_off_since(RingVersion::FIRST));
         assert!(!called_off.was_called_off_since(called_off.version()));

@@ -10,11 +10,13 @@ pub enum AccessRequest {
     Show,
     /// Adds a grant. The node sets its issuer to the caller.
     Grant(Grant),
-    /// Revokes ids. Only with `members` may one be the current key of a ring member.
+    /// Revokes clients and tokens. The key of a peer needs the ring's consent, unless `is_forced` (`--data-lost`).
     Revoke {
         ids: Vec<KeyId>,
-        members: bool,
+        is_forced: bool,
     },
+    /// Asks all peers to confirm the list, by which this one learns their revocations.
+    Confirm,
     RotateCa,
     /// Converts the connected peers from certificates to a list.
     Enable,

@@ -6,15 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Answer, NodeRequest, Request, ServerRequest};
 use super::ring_request::RingRequest;
-use crate::access::{AccessList, ListHash};
+use crate::access::{Digest, ListPart};
 use crate::id::NodeId;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkMessage {
     /// How the sender authenticates others. It follows the run history on a new link.
     Authenticates(Authentication),
-    /// The sender's access list: when a link opens and the lists differ, and after each change.
-    List(Box<AccessList>),
+    /// The entries of the sender's access list that the receiver may be missing: when a link opens and the lists differ,
+    /// and after each change.
+    List(Box<ListPart>),
     /// The address from which the receiver's packets arrive. Behind NAT, that is its router's.
     SeenAs(SocketAddr),
     /// A [relayed](Relay) question.
@@ -29,11 +30,11 @@ pub enum LinkMessage {
 }
 
 /// As in [`AccessAnswer`](super::access::AccessAnswer).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Authentication {
     OwnCa,
     Convertible,
-    List(ListHash),
+    List(Digest),
 }
 
 /// Asks a node to put a question to another one, which the client cannot reach, for example because it is behind NAT.

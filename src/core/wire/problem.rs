@@ -36,6 +36,8 @@ pub enum Reason {
     CannotJoin,
     /// A transaction or a consistent read is beyond its limits, although each of its keys is within them.
     TooMuchAtOnce,
+    /// The cluster's access list has revoked the client's key.
+    KeyRevoked,
 }
 
 impl Problem {

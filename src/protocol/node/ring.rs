@@ -1,6 +1,9 @@
 //! Connects [ring changes](crate::ring_change) to the rest of the node: routes their messages,
 //! timers and writes, and notifies the other components when placement changes.
 
+use std::sync::Arc;
+
+use starling_core::access::Snapshot;
 use starling_core::id::NodeId;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
 use starling_core::ring::view::RingView;
@@ -22,6 +25,11 @@ impl Node {
     #[must_use]
     pub fn ring(&self) -> Option<&VersionedRing> {
         self.ring.current()
+    }
+
+    /// Tells a peer the access list in effect, which limits its ring changes. Call it after every change of the list.
+    pub fn set_access_list(&mut self, list: Arc<Snapshot>) {
+        self.access = Some(list);
     }
 
     /// Whether this node has lost its disk and has not yet recovered its Paxos promises for the next ring
@@ -221,10 +229,13 @@ impl Node {
         request: RingRequest,
         out: &mut Vec<Output>,
     ) -> Answer {
-        let Some(current) = self.ring().cloned().filter(|_| self.is_serving()) else {
+        let Some((current, view)) = self.ring().cloned().zip(self.view.clone()).filter(|_| self.is_serving())
+        else {
             return Answer::Refused(Problem::new(Code::NotReady, self.why_not_serving()));
         };
-        match self.with_ring(now, out, |ring, env, effects| ring.on_request(current, request, env, effects)) {
+        match self.with_ring(now, out, |ring, env, effects| {
+            ring.on_request((current, &view), request, env, effects)
+        }) {
             Ok(answer) => Answer::Ring(answer),
             Err(problem) => Answer::Refused(problem),
         }
@@ -266,6 +277,7 @@ impl Node {
             membership: &self.membership,
             is_confirmed: self.is_ring_confirmed(),
             disk: self.disk_space,
+            access: self.access.as_deref(),
         };
         let mut effects = Vec::new();
         let result = call(&mut self.ring, &env, &mut effects);

@@ -254,6 +254,7 @@ impl Node {
             ring: RingManager::new(id, state.ring, state.wants_to_join),
             synchronisation: state.synchronisation,
             disk_space: DiskSpace::UNKNOWN,
+            access: None,
             view: None,
             coordinator: Coordinator::new(&mut rng),
             writes: WriteState::new(start.actor, now),

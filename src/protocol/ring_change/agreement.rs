@@ -55,6 +55,8 @@ pub struct Agreement {
     /// This node's acceptor state for the next version.
     voter: Voter<VersionedRing>,
     proposer: Option<Proposer<VersionedRing>>,
+    /// The voters of the latest proposal, and its quorum size.
+    voters: (Vec<NodeId>, usize),
     ballots: BallotIssuer,
     generations: GenerationDigest,
     /// The action to take when each pending write becomes durable.
@@ -140,6 +142,7 @@ impl Agreement {
             adopting: VecDeque::new(),
             voter,
             proposer: None,
+            voters: (Vec::new(), 0),
             ballots: BallotIssuer::new(actor),
             generations: GenerationDigest::default(),
             writes: BTreeMap::new(),
@@ -190,7 +193,8 @@ impl Agreement {
     /// that the ring already lists as such, plus those in `given_up`.
     ///
     /// Returns false and does nothing if `next` is not a valid successor, or if this node is already
-    /// proposing or adopting a version.
+    /// adopting a version, or proposing one to the same voters. A proposal to other voters is replaced, since it may be
+    /// waiting for members that will never reply.
     pub fn propose(
         &mut self,
         now: Moment,
@@ -198,10 +202,13 @@ impl Agreement {
         given_up: &[NodeId],
         out: &mut Vec<Effect>,
     ) -> bool {
-        if self.proposer.is_some() || !self.adopting.is_empty() || !self.newest().can_precede(&next) {
+        let voters = self.newest().voters(&[given_up, self.newest().given_up()].concat());
+        let is_proposing = self.proposer.is_some() && self.voters == voters;
+        planted!(ProposerKeepsItsVoters => let is_proposing = self.proposer.is_some());
+        if is_proposing || !self.adopting.is_empty() || !self.newest().can_precede(&next) {
             return false;
         }
-        let voters = self.newest().voters(&[given_up, self.newest().given_up()].concat());
+        self.voters = voters.clone();
         let mut requests = Vec::new();
         self.proposer = Some(Proposer::start(voters, next, now, &mut self.ballots, &mut requests));
         self.send_requests(requests, out);

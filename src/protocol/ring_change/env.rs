@@ -1,5 +1,6 @@
 //! The state that ring changes read, and the effects that they return.
 
+use starling_core::access::Snapshot;
 use starling_core::id::NodeId;
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::member::RingMember;
@@ -20,6 +21,8 @@ pub struct RingEnv<'a> {
     /// [`Node::is_ring_confirmed`](crate::node::Node::is_ring_confirmed).
     pub is_confirmed: bool,
     pub disk: DiskSpace,
+    /// The access list, in a cluster of peers.
+    pub access: Option<&'a Snapshot>,
 }
 
 /// The leader's view of the cluster.
@@ -31,6 +34,8 @@ pub struct LeaderEnv<'a> {
     /// The placement under that version.
     pub view: &'a RingView,
     pub disk: DiskSpace,
+    /// The access list, in a cluster of peers.
+    pub access: Option<&'a Snapshot>,
     /// Whether this node can reach another one.
     pub is_reachable: &'a dyn Fn(NodeId) -> bool,
     /// Whether a node is believed to be down.

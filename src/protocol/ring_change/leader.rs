@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use starling_core::id::NodeId;
 use starling_core::ring::disk_space::DiskSpace;
-use starling_core::ring::edit::{self, RingEdit};
+use starling_core::ring::edit::RingEdit;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing, enough_replicas};
 use starling_core::time::Moment;
 use starling_core::wire::ring::{RingMessage, RingWait};
 
 use super::capacity::CapacityCheck;
 use super::env::LeaderEnv;
+use super::guards;
 use super::progress::{ProgressReport, blocking_replica, changed_sets, has_majority};
 
 /// How often the leader polls the other nodes for their progress.
@@ -49,7 +50,7 @@ const REST_MAX: Duration = Duration::from_secs(60);
 
 /// Starts ring changes for joining nodes and operators, and drives each change to completion.
 ///
-/// There is no election: the member with the lowest id that is not down leads. If two nodes both believe that
+/// There is no election: the member with the lowest id that is neither down nor lost leads. If two nodes both believe that
 /// they lead, they waste time but do no harm, because every version is chosen by Paxos, and a progress report
 /// counts only for the version that it names.
 #[derive(Debug, Default)]
@@ -109,6 +110,11 @@ impl ChangeLeader {
         self.edits.extend(edits.into_iter().map(|edit| (edit, now)));
     }
 
+    /// The edits that operators have requested lately.
+    pub fn edits(&self) -> impl Iterator<Item = RingEdit> + '_ {
+        self.edits.iter().map(|(edit, _)| edit.clone())
+    }
+
     /// The members that pending edits force-remove (`--data-lost`).
     pub fn given_up(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.edits.iter().filter_map(|(edit, _)| edit.given_up())
@@ -130,17 +136,22 @@ impl ChangeLeader {
         self.waits_for.as_ref()
     }
 
-    /// The leader: the member with the lowest id that is not down.
+    /// The leader: the member with the lowest id that is not down. One that is being removed as lost comes last.
     pub fn of(ring: &VersionedRing, own: NodeId, is_gone: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        ring.members().ids().find(|node| *node == own || !is_gone(*node))
+        let up = || ring.members().ids().filter(|node| *node == own || !is_gone(*node));
+        up().find(|node| !ring.is_dispensable(*node)).or_else(|| up().next())
     }
 
     /// When to call [`tick`](ChangeLeader::tick).
     #[must_use]
     pub fn next_deadline(&self, ring: &VersionedRing) -> Moment {
-        let has_work = !self.newcomers.is_empty() || !self.edits.is_empty();
-        let is_idle = *ring.stage() == RingStage::Stable && !has_work && ring.handing_over().is_empty();
+        let is_idle =
+            *ring.stage() == RingStage::Stable && !self.has_work(ring) && ring.handing_over().is_empty();
         if is_idle { Moment::NEVER } else { self.next_ask }
+    }
+
+    fn has_work(&self, ring: &VersionedRing) -> bool {
+        !self.newcomers.is_empty() || !self.edits.is_empty() || ring.lost_members().next().is_some()
     }
 
     /// Decides on the next step. Returns the version to propose, if any, and the progress requests to send.
@@ -166,7 +177,7 @@ impl ChangeLeader {
         let next = match env.ring.stage() {
             RingStage::Stable => self.begin(env),
             // The current change cannot complete without the members that are now being force-removed.
-            _ if self.given_up().any(is_newly_given_up) => env.ring.cancel(),
+            _ if self.given_up().any(is_newly_given_up) => env.ring.cancel(guards::lost_members(env.access)),
             RingStage::Preparing { .. } => self.prepare(env),
             RingStage::Joint { .. } => self.complete(env),
         };
@@ -208,7 +219,7 @@ impl ChangeLeader {
         if !has_handed_over.is_empty() {
             return env.ring.release(&has_handed_over, false);
         }
-        if self.newcomers.is_empty() && self.edits.is_empty() {
+        if !self.has_work(env.ring) {
             let leaving = env.ring.handing_over().first();
             self.waits_for = leaving.map(|node| self.why_not_done(*node, env, RingWait::HandingOver));
             return None;
@@ -224,7 +235,7 @@ impl ChangeLeader {
 
     /// The version that starts the next change, or the reason to wait.
     fn next_members(&mut self, env: &LeaderEnv<'_>) -> Result<Option<VersionedRing>, RingWait> {
-        if env.now < self.rest_until {
+        if env.now < self.rest_until && self.given_up().next().is_none() {
             return Err(RingWait::Pause { seconds: self.rest_until.since(env.now).as_secs() + 1 });
         }
         if self.newcomers.values().any(|newcomer| env.now.since(newcomer.first_request) < NEWCOMERS_WITHIN) {
@@ -245,7 +256,8 @@ impl ChangeLeader {
             }
         }
         let newcomers = self.capacity.admit(candidates.into_iter().collect(), env);
-        if let Some(wait) = missing_link.filter(|_| self.edits.is_empty() && newcomers.is_empty()) {
+        let has_edits = !self.edits.is_empty() || env.ring.lost_members().next().is_some();
+        if let Some(wait) = missing_link.filter(|_| !has_edits && newcomers.is_empty()) {
             return Err(wait);
         }
         // With two members, every write needs both to be up, which is less available than a single member.
@@ -253,10 +265,10 @@ impl ChangeLeader {
             return Err(RingWait::SecondNewcomer);
         }
         let newcomers = newcomers.into_iter().map(|node| RingEdit::Add { node });
-        let edits: Vec<RingEdit> = self.edits.iter().map(|(edit, _)| edit.clone()).chain(newcomers).collect();
+        let edits: Vec<RingEdit> = self.edits().chain(newcomers).collect();
         // An edit that has become invalid must not block the others. Drop all pending edits. Each operator's
         // command sends its edits again, and the invalid edit is rejected at that point.
-        edit::apply(env.ring, env.view.ring().replicas(), &edits, env.newcomer).map_err(|_| {
+        guards::next_version((env.ring, env.view.ring()), env.access, &edits, env.newcomer).map_err(|_| {
             self.edits.clear();
             RingWait::FurtherNewcomers
         })
@@ -337,7 +349,7 @@ impl ChangeLeader {
     fn cancel(&mut self, env: &LeaderEnv<'_>) -> Option<VersionedRing> {
         self.rest = (self.rest * 2).clamp(REST_MIN, REST_MAX);
         self.rest_until = env.now + self.rest;
-        env.ring.cancel()
+        env.ring.cancel(guards::lost_members(env.access))
     }
 }
 
@@ -431,6 +443,7 @@ mod tests {
                     ring: &self.ring,
                     view: &view,
                     disk: DiskSpace::UNKNOWN,
+                    access: None,
                     is_reachable: &is_there,
                     is_gone: &|node| !is_there(node),
                     newcomer: &|_| None,

@@ -2,7 +2,7 @@
 
 use starling_core::id::{Actor, NodeId};
 use starling_core::ring::disk_space::DiskSpace;
-use starling_core::ring::edit::{self, BadEdit, RingEdit};
+use starling_core::ring::edit::{BadEdit, RingEdit};
 use starling_core::ring::entry::{Entry, Phase};
 use starling_core::ring::member::RingMember;
 use starling_core::ring::version::{BadRingChange, RingVersion, VersionedRing};
@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::agreement::{Agreement, SavedRing};
 use super::env::{Effect, LeaderEnv, PersistToken, RingEnv};
+use super::guards;
 use super::joiner::{Joiner, namesake};
 use super::leader::ChangeLeader;
 use super::progress::ProgressReport;
@@ -185,9 +186,10 @@ impl RingManager {
             ring,
             view,
             disk: env.disk,
+            access: env.access,
             is_reachable: &|node| membership.is_reachable(node),
             is_gone: &|node| membership.is_gone(node),
-            newcomer: &|node| newcomer(membership, ring, node),
+            newcomer: &|node| newcomer(env, ring, node),
         });
         out.extend(questions.into_iter().map(|(to, message)| Effect::Send { to, message }));
         if let Some(next) = next {
@@ -264,7 +266,7 @@ impl RingManager {
     /// request's edits, or returns why they are invalid.
     pub fn on_request(
         &mut self,
-        ring: VersionedRing,
+        (ring, view): (VersionedRing, &RingView),
         request: RingRequest,
         env: &RingEnv<'_>,
         out: &mut Vec<Effect>,
@@ -272,8 +274,8 @@ impl RingManager {
         let leader = ChangeLeader::of(&ring, self.own, |node| env.membership.is_gone(node));
         if leader == Some(self.own) && !request.is_question() {
             let is_cancel = request.cancel == Some(ring.version());
-            self.accept_edits(env.now, &ring, request, env.membership)?;
-            if is_cancel && let Some(next) = ring.call_off() {
+            self.accept_edits((&ring, view), request, env)?;
+            if is_cancel && let Some(next) = ring.call_off(guards::lost_members(env.access)) {
                 self.leader.forget_edits();
                 self.propose(next, env, out);
             }
@@ -285,11 +287,11 @@ impl RingManager {
 
     fn accept_edits(
         &mut self,
-        now: Moment,
-        ring: &VersionedRing,
+        (ring, view): (&VersionedRing, &RingView),
         request: RingRequest,
-        membership: &Membership,
+        env: &RingEnv<'_>,
     ) -> Result<(), Problem> {
+        let membership = env.membership;
         let refusal = |message| Problem::new(Code::BadRequest, message);
         if request.edits.len() > EDITS_MAX {
             return Err(refusal(format!("a request can contain at most {EDITS_MAX} ring changes")));
@@ -302,12 +304,18 @@ impl RingManager {
             );
             return Err(refusal(message));
         }
-        let initial = membership.cluster().map(|cluster| cluster.replicas).unwrap_or_default();
-        match edit::apply(ring, initial, &request.edits, |node| newcomer(membership, ring, node)) {
+        let next = |edits: &[RingEdit]| {
+            guards::next_version((ring, view.ring()), env.access, edits, |node| newcomer(env, ring, node))
+        };
+        // Two removals may each be safe, and end all quorums together.
+        let with_pending = next(&Vec::from_iter(self.leader.edits().chain(request.edits.clone())));
+        let is_new = self.leader.edits().all(|edit| !request.edits.contains(&edit));
+        let conflict = with_pending.err().filter(|error| is_new && matches!(error, BadEdit::TooManyLost(_)));
+        match conflict.map_or_else(|| next(&request.edits), Err) {
             Ok(Some(_)) | Err(BadEdit::Change(BadRingChange::UnderWay))
                 if !ring.was_called_off_since(request.since) =>
             {
-                self.leader.on_edits(now, request.edits);
+                self.leader.on_edits(env.now, request.edits);
             }
             Ok(_) | Err(BadEdit::Change(BadRingChange::UnderWay)) => {}
             Err(error @ BadEdit::CannotJoin(_)) => {
@@ -327,9 +335,10 @@ fn has_never_joined(ring: &VersionedRing, entry: &Entry, health: Option<Health>)
 }
 
 /// The placement data for a joining node; `None` if it may not join.
-fn newcomer(membership: &Membership, ring: &VersionedRing, node: NodeId) -> Option<RingMember> {
-    let entry = membership.entry(node).filter(|_| !ring.is_retired(node))?;
-    namesake(membership, ring, &entry.name).is_none().then(|| RingMember::from(entry))
+fn newcomer(env: &RingEnv<'_>, ring: &VersionedRing, node: NodeId) -> Option<RingMember> {
+    let may_join = !ring.is_retired(node) && guards::has_valid_key(node, ring, env.access);
+    let entry = env.membership.entry(node).filter(|_| may_join)?;
+    namesake(env.membership, ring, &entry.name).is_none().then(|| RingMember::from(entry))
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ const HEADER: &str =
 /// `None` if there is no file. The error never quotes the file, which has the CA's key.
 pub fn load_list(data: &Path) -> Result<Option<AccessList>, String> {
     let path = data.join(LIST_FILE);
-    let text = match small_file::read_to_string(&path) {
+    // The size has no limit, because a merge of two full lists must not keep the peer from starting.
+    let text = match std::fs::read_to_string(&path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(None);
         }
@@ -63,7 +64,7 @@ mod tests {
         assert_eq!(load_list(data), Ok(None));
         let mut list = AccessList::new("c", [Grant::peer(key, "p"), cluster_ca::create("c", 1).unwrap()]);
         list.add_node(key, NodeId(u64::MAX));
-        list.revoke(KeyId([8; 32]));
+        list.revoke(KeyId([8; 32]), key);
         list.confirm(key);
         save_list(data, &list).unwrap();
         assert_eq!(load_list(data), Ok(Some(list)));

@@ -1,11 +1,13 @@
 //! Information about the members that the process keeps outside the protocol.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use starling_core::id::NodeId;
+use starling_core::access::Snapshot;
 use starling_core::ring::entry::{Phase, Stage};
-use starling_core::ring::version::VersionedRing;
+use starling_core::time::Moment;
 use starling_core::wire::client::MemberView;
+use starling_protocol::access::AccessEnv;
 
 use super::Driver;
 
@@ -13,12 +15,17 @@ use super::Driver;
 const SEED_MEMBERS_MAX: usize = 16;
 
 impl Driver {
-    pub(crate) fn ring(&self) -> Option<VersionedRing> {
-        self.lock_unless_poisoned()?.node.ring().cloned()
+    pub(crate) fn access_env(&self, is_ready: bool) -> Option<AccessEnv> {
+        let state = self.lock_unless_poisoned()?;
+        Some(AccessEnv::of(&state.node, self.clock.now(), is_ready))
     }
 
-    pub(crate) fn node_id(&self) -> NodeId {
-        self.lock().node.id()
+    pub(crate) fn set_access_list(&self, list: Arc<Snapshot>) {
+        self.lock().node.set_access_list(list);
+    }
+
+    pub(crate) fn now(&self) -> Moment {
+        self.clock.now().monotonic
     }
 
     /// Fails unless this node has a link to every member that is not down, and those are at least half of the ring.

@@ -51,7 +51,12 @@ pub fn create(cluster: &str, generation: u32) -> Result<Grant, AuthorityError> {
     params.name_constraints =
         Some(NameConstraints { permitted_subtrees: names.into(), excluded_subtrees: Vec::new() });
     let key = KeyPair::generate()?;
-    let ca = ClusterCa { generation, certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
+    let ca = ClusterCa {
+        after_removal: 0,
+        generation,
+        certificate: params.self_signed(&key)?.pem(),
+        key: key.serialize_pem(),
+    };
     Ok(Grant::new(key_id(&key.subject_public_key_info()), cluster, Kind::Ca(ca)))
 }
 

@@ -91,6 +91,10 @@ fn token_is_created_and_revoked_on_different_peers() {
     assert!(!accepts(&n1, &token) && !accepts(&n2, &token));
     assert_ne!(send("SET ci/b 3"), "+OK\r\n");
     eventually("the other token expires", || !accepts(&n1, &brief));
+    eventually("it leaves both lists", || {
+        [&first, &second].iter().all(|peer| !peer.read("access.toml").contains("brief"))
+    });
+    second.create_token("brief --ttl 1h");
 }
 
 #[test]

@@ -89,6 +89,38 @@ fn peer_leaves_from_its_own_machine_also_if_the_command_is_interrupted() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
+fn only_one_of_two_removals_succeeds_if_both_would_end_the_quorum() {
+    let ([first, _second, _third], _nodes) = Machine::three();
+    first.run("set fruit apple --w all").ok();
+    let removals = std::thread::scope(|scope| {
+        let first = &first;
+        let remove = |name| scope.spawn(move || first.run(&format!("members remove {name} --keep-issued")));
+        ["n2", "n3"].map(remove).map(|removal| removal.join().unwrap())
+    });
+    assert_eq!(removals.iter().filter(|ran| ran.out.contains("done after")).count(), 1, "{removals:?}");
+    assert_eq!(first.listed().len(), 2);
+    assert_eq!(first.run("get fruit --r all").ok().out, "apple\n");
+}
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn peer_without_a_majority_neither_shuts_out_a_peer_nor_rotates_the_ca() {
+    let (([first, second, _third], [_n1, n2, n3]), waiting) = (Machine::three(), Machine::new());
+    let _n4 = waiting.join_with(&first, "n4", &["--join", "manual"]);
+    let ca = first.read("ca.pem");
+    drop((n2, n3));
+    first.run("access rotate-ca").failed(1, "needs a majority of the members: cannot reach n2, n3");
+    first.run("members remove n4").failed(1, "needs 2 members to agree");
+    assert!(first.read("ca.pem") == ca && !is_refused(&waiting, &first));
+
+    let _n2 = second.start(&[]);
+    eventually("the majority removes n4", || first.run("members remove n4").err.contains("can no longer"));
+    assert!(is_refused(&waiting, &first) && is_refused(&waiting, &second));
+    first.run("access rotate-ca").ok();
+}
+
+#[test]
 fn second_peer_is_shut_out_with_or_without_data() {
     let ((first, _n1), waiting, member) = (Machine::first(), Machine::new(), Machine::new());
     first.run("set fruit apple").ok();

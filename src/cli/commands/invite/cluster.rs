@@ -44,7 +44,12 @@ impl Cluster {
         let mut access = Access::connect(connection)?;
         let is_lone =
             access.client.members().iter().filter(|member| member.entry.phase < Phase::RETIRED).count() == 1;
-        if is_lone && matches!(access.ask(AccessRequest::Show), Ok(AccessAnswer::Convertible { .. })) {
+        if is_lone
+            && matches!(
+                block_on(access.operator(None).ask(AccessRequest::Show)),
+                Ok(AccessAnswer::Convertible { .. })
+            )
+        {
             access = access.enable()?;
             eprintln!("The node now has an access list, so its {NEW_CREDENTIALS}.\n");
         }

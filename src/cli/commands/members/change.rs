@@ -1,21 +1,20 @@
 //! Ring changes: `starling members add`, `leave`, `remove`, `replace`, `set` and `cancel`.
 
 use std::io::{IsTerminal, Write, stdin};
+use std::time::Instant;
 
-use starling_core::id::NodeId;
-use starling_core::ring::edit::{self, RingEdit};
-use starling_core::ring::entry::Entry;
-use starling_core::ring::member::{RingMember, Weight, Zone};
+use futures_lite::future::block_on;
+use starling_admin::{Eviction, Issued, NOT_ENABLED, Operator, Survey};
+use starling_core::ring::edit::RingEdit;
+use starling_core::ring::member::{Weight, Zone};
 use starling_core::ring::replicas::Replicas;
-use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
-use starling_core::wire::access::{AccessAnswer, AccessRequest};
-use starling_core::wire::client::{MemberView, RingAnswer, RingRequest, Topology};
+use starling_core::wire::access::AccessAnswer;
+use starling_core::wire::client::MemberView;
 use starling_scenario::command;
 
 use super::address::{parse_member, resolve};
-use super::eviction::{Eviction, IssuedArgs};
-use super::leader::{ask_leader, await_joins, cancel, follow, leader_topology};
 use super::preview::Preview;
+use super::progress::{Spinner, await_joins, show_result, summary};
 use crate::args::connection::ConnectionArgs;
 use crate::cluster::access::Access;
 use crate::cluster::status::ask_reachable;
@@ -112,7 +111,8 @@ Examples:
     /// Cancel the ring change in progress
     #[command(after_help = "\
 The members and the number of replicas stay as they were before the change. New nodes that the change \
-would have admitted then wait for `members add`.
+would have admitted then wait for `members add`. A peer that `members remove` has shut out cannot return, so its \
+removal starts again.
 
 Examples:
   starling members cancel")]
@@ -147,9 +147,23 @@ pub(crate) struct ChangeOptions {
     connection: ConnectionArgs,
 }
 
-impl ChangeOptions {
-    fn await_joins(&self, nodes: &[String]) -> CommandResult {
-        if self.dry_run { Ok(()) } else { await_joins(&self.connection, nodes) }
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct IssuedArgs {
+    /// Keep the clients, tokens and waiting peers that the departing peer has issued
+    #[arg(long)]
+    keep_issued: bool,
+    /// Revoke them instead
+    #[arg(long, conflicts_with = "keep_issued")]
+    revoke_issued: bool,
+}
+
+impl IssuedArgs {
+    fn choice(self) -> Issued {
+        match self {
+            IssuedArgs { keep_issued: true, .. } => Issued::Keep,
+            IssuedArgs { revoke_issued: true, .. } => Issued::Revoke,
+            _ => Issued::Undecided,
+        }
     }
 }
 
@@ -162,45 +176,45 @@ impl Change {
     pub(super) fn run(self) -> CommandResult {
         match &self {
             Change::Cancel { connection } => cancel(connection),
-            Change::Leave { members: Nodes { options, .. }, issued }
-            | Change::Remove { members: Nodes { options, .. }, issued, .. } => {
-                change(options, *issued, |members| self.edits(members))
+            Change::Add(Nodes { nodes, options }) => change(options, nodes, Issued::Undecided, |survey| {
+                nodes.iter().map(|name| Ok(survey.add(find(survey, name)?)?)).collect()
+            }),
+            Change::Leave { members: Nodes { nodes, options }, issued } => {
+                change(options, &[], issued.choice(), |survey| {
+                    nodes.iter().map(|name| Ok(survey.leave(find(survey, name)?)?)).collect()
+                })
             }
-            Change::Add(Nodes { nodes, options }) => {
-                options.await_joins(nodes)?;
-                change(options, IssuedArgs::default(), |members| self.edits(members))
+            Change::Remove { members: Nodes { nodes, options }, data_lost, issued } => {
+                change(options, &[], issued.choice(), |survey| {
+                    nodes.iter().map(|name| Ok(survey.remove(find(survey, name)?, *data_lost)?)).collect()
+                })
             }
             Change::Replace { pairs, issued, options } => {
-                options.await_joins(&Vec::from_iter(pairs.iter().map(|(_, new)| new.clone())))?;
-                change(options, *issued, |members| self.edits(members))
+                let replace = |survey: &Survey, (old, new): &(String, String)| {
+                    let pair = [find(survey, old)?, find(survey, new)?];
+                    let edit = survey.replace(pair, pairs.len(), options.yes || options.dry_run)?;
+                    if matches!(edit, RingEdit::Remove { .. }) {
+                        eprintln!("{new} has already joined, so the change only removes {old}");
+                    }
+                    Ok(edit)
+                };
+                let new = Vec::from_iter(pairs.iter().map(|(_, new)| new.clone()));
+                change(options, &new, issued.choice(), |survey| {
+                    pairs.iter().map(|pair| replace(survey, pair)).collect()
+                })
             }
             Change::Set { words, replicas, options } => {
-                let settings = match words[..] {
+                let Settings { names, zone, weight } = match words[..] {
                     [] => Settings::default(),
                     _ => Settings::parse(words).map_err(Failure::Usage)?,
                 };
-                change(options, IssuedArgs::default(), |members| {
-                    let edits = settings.names.iter().map(|name| members.set(name, &settings));
-                    edits.chain(replicas.map(RingEdit::Replicas).map(Ok)).collect()
+                change(options, &[], Issued::Undecided, |survey| {
+                    let set = |name: &String| {
+                        Ok(RingEdit::Set { node: find(survey, name)?.entry.id, zone: zone.clone(), weight })
+                    };
+                    names.iter().map(set).chain(replicas.map(RingEdit::Replicas).map(Ok)).collect()
                 })
             }
-        }
-    }
-
-    fn edits(&self, members: &Members<'_>) -> Result<Vec<RingEdit>, String> {
-        match self {
-            Change::Add(add) => add.nodes.iter().map(|name| members.add(name)).collect(),
-            Change::Leave { members: leave, .. } => {
-                leave.nodes.iter().map(|name| members.leave(name)).collect()
-            }
-            Change::Remove { members: Nodes { nodes, .. }, data_lost, .. } => {
-                nodes.iter().map(|name| members.remove(name, *data_lost)).collect()
-            }
-            Change::Replace { pairs, options, .. } => pairs
-                .iter()
-                .map(|pair| members.replace(pair, pairs.len(), options.yes || options.dry_run))
-                .collect(),
-            Change::Set { .. } | Change::Cancel { .. } => Ok(Vec::new()),
         }
     }
 }
@@ -242,191 +256,83 @@ impl Settings {
     }
 }
 
-/// Resolves node names and builds ring edits.
-pub(super) struct Members<'a> {
-    pub(super) topology: &'a Topology,
-    pub(super) ring: &'a VersionedRing,
-    pub(super) initial_members: &'a [NodeId],
-    /// Whether the cluster has an access list, so that a removal stops a running member.
-    pub(super) can_evict: bool,
+/// Finds a node by name or address. The match is case-insensitive if that is unambiguous.
+fn find<'a>(survey: &'a Survey, name: &str) -> Result<&'a MemberView, Failure> {
+    let members = survey.topology.members.iter();
+    let name = &resolve(&survey.topology.members, name).map_err(Failure::Failed)?;
+    // A node that has left the ring may still be listed alongside a new node with the same name. Prefer
+    // the new node.
+    let staying = members.clone().filter(|member| !survey.ring.is_retired(member.entry.id));
+    find_member(staying, name).or_else(|| find_member(members.clone(), name)).ok_or_else(|| {
+        let mut names: Vec<&str> = members.map(|member| member.entry.name.as_str()).collect();
+        names.sort_by_key(|name| natural_order(name));
+        Failure::Failed(format!("the cluster has no node {name}; its nodes are {}", names.join(", ")))
+    })
 }
 
-impl Members<'_> {
-    /// Finds a node by name or address. The match is case-insensitive if that is unambiguous.
-    fn find(&self, name: &str) -> Result<&MemberView, String> {
-        let (name, members) = (&resolve(&self.topology.members, name)?, self.topology.members.iter());
-        // A node that has left the ring may still be listed alongside a new node with the same name. Prefer
-        // the new node.
-        let staying = members.clone().filter(|member| !self.ring.is_retired(member.entry.id));
-        find_member(staying, name).or_else(|| find_member(members, name)).ok_or_else(|| {
-            let mut names: Vec<&str> = self.entries().map(|entry| entry.name.as_str()).collect();
-            names.sort_by_key(|name| natural_order(name));
-            format!("the cluster has no node {name}; its nodes are {}", names.join(", "))
-        })
-    }
-
-    fn add(&self, name: &str) -> Result<RingEdit, String> {
-        let member = self.find(name)?;
-        if !member.reachable && !self.ring.members().contains(member.entry.id) {
-            return Err(format!("{name} is unreachable: start it first"));
-        }
-        Ok(RingEdit::Add { node: member.entry.id })
-    }
-
-    fn leave(&self, name: &str) -> Result<RingEdit, String> {
-        let member = self.find(name)?;
-        if member.reachable {
-            Ok(RingEdit::Remove { node: member.entry.id, is_lost: false })
-        } else {
-            Err(format!(
-                "{name} is unreachable, so it cannot hand over its data: start it first, or run `starling \
-                 members remove {name}` if it is lost for good"
-            ))
-        }
-    }
-
-    fn remove(&self, name: &str, data_lost: bool) -> Result<RingEdit, String> {
-        let member = self.find(name)?;
-        let node = member.entry.id;
-        if member.reachable && !self.can_evict {
-            Err(format!(
-                "{name} is still running: use `starling members leave {name}` so that it hands over its \
-                 data. To remove it anyway, stop it first"
-            ))
-        } else if data_lost {
-            Ok(RingEdit::GiveUp { node })
-        } else {
-            Ok(RingEdit::Remove { node, is_lost: true })
-        }
-    }
-
-    /// `pairs` is the number of replacements in the command.
-    fn replace(
-        &self,
-        (old_name, new_name): &(String, String),
-        pairs: usize,
-        is_confirmed: bool,
-    ) -> Result<RingEdit, String> {
-        self.add(new_name)?;
-        let (old, new, members) = (self.find(old_name)?, self.find(new_name)?, self.ring.members());
-        let is_lost = !old.reachable;
-        if !members.contains(old.entry.id) || !members.contains(new.entry.id) {
-            return Ok(RingEdit::Replace { old: old.entry.id, new: new.entry.id, is_lost });
-        }
-        // A mistyped name must not shrink the cluster to fewer members than replicas.
-        let has_joined = self.ring.version() > RingVersion::FIRST
-            && members.as_slice().len() >= self.topology.replicas.get() + pairs;
-        if !has_joined || old.entry.id == new.entry.id {
-            return Err(format!(
-                "{new_name} is already a member, so it cannot replace {old_name}; start a new node, or use \
-                 `starling members {} {old_name}`",
-                if is_lost { "remove" } else { "leave" }
-            ));
-        }
-        if self.initial_members.contains(&new.entry.id) && !is_confirmed {
-            return Err(format!(
-                "{new_name} has been a member since the cluster began, so this would only remove {old_name}, and \
-                 add no node. Check the name, or pass --yes"
-            ));
-        }
-        eprintln!("{new_name} has already joined, so the change only removes {old_name}");
-        Ok(RingEdit::Remove { node: old.entry.id, is_lost })
-    }
-
-    fn set(&self, name: &str, settings: &Settings) -> Result<RingEdit, String> {
-        let (zone, weight) = (settings.zone.clone(), settings.weight);
-        Ok(RingEdit::Set { node: self.find(name)?.entry.id, zone, weight })
-    }
-
-    fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.topology.members.iter().map(|member| &member.entry)
-    }
-
-    /// The ring version that would start the change, or `None` if the edits change nothing.
-    pub(super) fn next(&self, edits: &[RingEdit]) -> Result<Option<VersionedRing>, String> {
-        let newcomer = |node| self.entries().find(|entry| entry.id == node).map(RingMember::from);
-        edit::apply(self.ring, self.topology.replicas, edits, newcomer).map_err(|error| {
-            let names = NodeNames::of_members(&self.topology.members);
-            let name = |text: String, entry: &Entry| text.replace(&entry.id.to_string(), &names.of(entry.id));
-            self.entries().fold(error.to_string(), name)
-        })
-    }
+fn connect(connection: &ConnectionArgs) -> Result<Operator, Failure> {
+    Ok(Access::connect(connection)?.operator(connection.via.clone()))
 }
 
+/// `newcomers` are the nodes that the command would admit, unless they are joining by themselves.
 fn change(
     options: &ChangeOptions,
-    issued: IssuedArgs,
-    edits: impl Fn(&Members<'_>) -> Result<Vec<RingEdit>, String>,
+    newcomers: &[String],
+    issued: Issued,
+    edits: impl Fn(&Survey) -> Result<Vec<RingEdit>, Failure>,
 ) -> CommandResult {
-    let access = Access::connect(&options.connection)?;
-    let client = &access.client;
-    let mut leader = options.connection.via.clone();
-    let RingAnswer { ring, initial_members, .. } = ask_leader(client, &mut leader)?;
-    let topology = leader_topology(client, leader.as_ref())?;
-    let list = access.ask(AccessRequest::Show).map_err(Failure::failed)?;
-    let can_evict = matches!(list, AccessAnswer::List(_));
-    let members = Members { topology: &topology, ring: &ring, initial_members: &initial_members, can_evict };
-    let edits = edits(&members).map_err(Failure::failed)?;
-    let eviction = Eviction::of(&access, list, (&topology, &ring), &edits, issued);
-    let given_up = Vec::from_iter(edits.iter().filter_map(RingEdit::given_up));
-    let gives_up = !given_up.is_empty();
-    // A change that depends on lost members can never finish, so `--data-lost` cancels and supersedes it.
-    let cancelled = ring.cancel().filter(|_| gives_up);
-    if *ring.stage() != RingStage::Stable && cancelled.is_none() {
-        return Err(Failure::failed(
-            "another ring change is in progress: see `starling status`, or cancel it with `starling members \
-             cancel`",
-        ));
+    let mut operator = connect(&options.connection)?;
+    let client = &operator.client.clone();
+    if !options.dry_run && !newcomers.is_empty() {
+        await_joins(&mut operator, newcomers)?;
     }
-    let members = Members { ring: cancelled.as_ref().unwrap_or(&ring), ..members };
-    let next = members.next(&edits).map_err(Failure::failed)?;
-    let preview = next.as_ref().map(|next| Preview::of(&topology, &ring, next, &ask_reachable(client)));
-    let plan = Vec::from_iter(preview.iter().map(Preview::text).chain(eviction.iter().map(Eviction::text)))
-        .join("\n");
-    if plan.is_empty() {
+    let survey = block_on(operator.survey())?;
+    let edits = edits(&survey)?;
+    if matches!(survey.access, AccessAnswer::Convertible { .. })
+        && edits.iter().any(|edit| edit.leaving().is_some())
+    {
+        eprintln!("note: a removed node keeps its access, because {NOT_ENABLED}");
+    }
+    let Some(plan) = survey.plan(edits, issued)? else {
         output::line("nothing to change: the ring is already in the requested state");
         return Ok(());
-    }
-    if let Some((preview, next)) = preview.as_ref().zip(next.as_ref()) {
-        check_quorums(preview, &topology, (&ring, next))?;
-    }
+    };
+    let Survey { topology, ring, .. } = &plan.survey;
+    let preview = plan.next.as_ref().map(|next| Preview::of(topology, ring, next, &ask_reachable(client)));
+    let text =
+        Vec::from_iter(preview.iter().map(Preview::text).chain(plan.eviction.iter().map(Eviction::text)));
+    let text = text.join("\n");
     if options.dry_run {
-        output::line(&plan);
+        output::line(&text);
         return Ok(());
     }
-    eviction.iter().try_for_each(Eviction::check)?;
+    plan.eviction.iter().try_for_each(Eviction::check)?;
     if !options.ignore_disk_space && preview.is_some_and(|preview| !preview.space_shortages().is_empty()) {
-        eprintln!("{plan}");
+        eprintln!("{text}");
         return Err(Failure::failed(
             "nothing was changed, because the data would not fit: add disk space or nodes first, or pass \
              --ignore-disk-space",
         ));
     }
-    confirm(&plan, options.yes, gives_up)?;
+    confirm(&text, options.yes, !plan.given_up().is_empty())?;
 
-    let request = RingRequest { edits, since: ring.version(), cancel: None };
-    // The leader may be one of the peers that are about to be shut out.
-    let leader = access.own_peer().filter(|_| gives_up && eviction.is_some()).or(leader);
-    let follow = || if next.is_some() { follow(client, leader, &topology, request) } else { Ok(()) };
-    match eviction {
-        Some(eviction) => eviction.finish(eviction.begin(&given_up, next.is_some()).and_then(|()| follow())),
-        None => follow(),
-    }
+    let (began, mut spinner) = (Instant::now(), Spinner::new("starting the ring change"));
+    let done =
+        block_on(operator.execute(&plan, &mut |progress| spinner.show_progress(client, &plan, progress)))?;
+    drop(spinner);
+    show_result(&plan, &done, began.elapsed());
+    Ok(())
 }
 
-/// A running peer that is removed as lost is shut out as soon as the change begins, so it counts as down.
-fn check_quorums(
-    preview: &Preview,
-    topology: &Topology,
-    (ring, next): (&VersionedRing, &VersionedRing),
-) -> CommandResult {
-    let mut without = topology.clone();
-    for member in without.members.iter_mut().filter(|member| next.is_dispensable(member.entry.id)) {
-        member.reachable = false;
+fn cancel(connection: &ConnectionArgs) -> CommandResult {
+    let mut operator = connect(connection)?;
+    let ring = block_on(operator.cancel())?;
+    output::line(&summary(&ring));
+    let lost = NodeNames::of_members(&operator.client.members()).all(&Vec::from_iter(ring.lost_members()));
+    if !lost.is_empty() {
+        eprintln!("the removal of {} starts again, because a revocation cannot be undone", lost.join(", "));
     }
-    let note =
-        if without == *topology { "" } else { "a running peer is shut out first, so it counts as down: " };
-    preview.check(&without, ring).map_err(|problem| Failure::Failed(format!("{note}{problem}")))
+    Ok(())
 }
 
 fn confirm(plan: &str, yes: bool, gives_up: bool) -> CommandResult {

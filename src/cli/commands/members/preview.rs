@@ -59,62 +59,6 @@ impl Preview {
         }
     }
 
-    /// Checks that enough members are up for the change. A quorum of members must be up to agree on it. In
-    /// addition, each slot that moves must have enough replicas up that every acknowledged write is on at
-    /// least one of them.
-    pub(super) fn check(&self, topology: &Topology, ring: &VersionedRing) -> Result<(), String> {
-        let is_up = |node: &NodeId| {
-            topology.members.iter().any(|member| member.entry.id == *node && member.reachable)
-        };
-        let is_down = |node: &NodeId| !is_up(node) && !self.given_up.contains(node);
-        let mut down = self.names.all(&ring.members().ids().filter(is_down).collect::<Vec<_>>());
-        down.sort_by_key(|name| crate::output::node_names::natural_order(name));
-        let (list, all) = (down.join(", "), down.join(" "));
-        let instead = match self.given_up[..] {
-            [] => format!(
-                "start them first. If they are lost for good, run `starling members remove {all} \
-                 --data-lost`, which {}",
-                if self.has_every_committed_write(&is_up) {
-                    "in this case keeps every write that a majority acknowledged"
-                } else {
-                    "discards any data that only they hold"
-                }
-            ),
-            _ => "start them first, or remove them too if they are lost for good".to_owned(),
-        };
-        let (voters, needed) = ring.voters(&self.given_up);
-        let up = voters.iter().filter(|node| is_up(node)).count();
-        if up < needed {
-            return Err(format!(
-                "a ring change needs {needed} members to agree, but only {up} can be reached. Cannot reach \
-                 {list}: {instead}"
-            ));
-        }
-        let is_short = |slot: &Slot| {
-            let (replicas, next) = (self.before.replicas_of(*slot), self.after.replicas_of(*slot));
-            let is_same = next.len() == replicas.len() && next.iter().all(|node| replicas.contains(node));
-            !is_same
-                && replicas.iter().filter(|node| is_up(node)).count()
-                    < enough_replicas(replicas, &self.given_up)
-        };
-        match Slot::all().filter(is_short).count() {
-            0 => Ok(()),
-            short => Err(format!(
-                "{:.0}% of all keys have too few reachable replicas to recover every acknowledged write. \
-                 Cannot reach {list}: {instead}",
-                100.0 * short as f64 / f64::from(SLOTS),
-            )),
-        }
-    }
-
-    /// Whether, in every slot, the nodes that are up overlap every majority.
-    fn has_every_committed_write(&self, is_up: &dyn Fn(&NodeId) -> bool) -> bool {
-        let mut replica_sets = Slot::all().map(|slot| self.before.replicas_of(slot));
-        replica_sets.all(|replicas| {
-            replicas.iter().filter(|node| is_up(node)).count() >= enough_replicas(replicas, &[])
-        })
-    }
-
     /// The number of slots that a node gains.
     fn gained(&self, node: NodeId) -> usize {
         (self.after.slots_of(node) - &self.before.slots_of(node)).len()

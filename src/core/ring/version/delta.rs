@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{RingMembers, RingStage, RingVersion, VersionedRing};
+use super::{LostMembers, RingMembers, RingStage, RingVersion, VersionedRing};
+use crate::access::KeyId;
 use crate::codec;
 use crate::id::NodeId;
 use crate::ring::member::RingMember;
@@ -31,13 +32,14 @@ pub(super) enum Step {
     },
     EnterJoint,
     Finish,
-    Cancel,
-    CallOff,
+    Cancel(LostMembers),
+    CallOff(LostMembers),
     Release {
         nodes: Vec<NodeId>,
         are_lost: bool,
     },
     Renumber,
+    ShutOut(Vec<KeyId>),
 }
 
 impl RingDelta {
@@ -70,12 +72,18 @@ impl Step {
         let is_new = |member: &&RingMember| ring.members.get(member.node) != Some(member);
         let candidates = match &next.stage {
             RingStage::Stable => {
-                vec![Step::Finish, Step::Cancel, Step::CallOff, release(false), release(true), Step::Renumber]
+                let keys = next.shut_out.iter().copied().filter(|key| !ring.shut_out.contains(key));
+                let mut steps = vec![Step::Finish, release(false), release(true), Step::Renumber];
+                for lost in [LostMembers::Return, LostMembers::StayLost] {
+                    steps.extend([Step::Cancel(lost), Step::CallOff(lost)]);
+                }
+                steps.push(Step::ShutOut(keys.collect()));
+                steps
             }
             RingStage::Preparing { next: members } => vec![Step::Prepare {
                 added_or_changed: members.as_slice().iter().filter(is_new).cloned().collect(),
                 leaving: next.leaving().collect(),
-                lost: but(&next.lost, &ring.lost),
+                lost: next.lost_members().collect(),
                 given_up: next.given_up.clone(),
                 replicas: next.replicas,
             }],
@@ -97,8 +105,9 @@ impl Step {
             Step::EnterJoint => ring.enter_joint(),
             Step::Renumber => ring.renumber(),
             Step::Finish => ring.finish(),
-            Step::Cancel => ring.cancel(),
-            Step::CallOff => ring.call_off(),
+            Step::Cancel(lost) => ring.cancel(*lost),
+            Step::CallOff(lost) => ring.call_off(*lost),
+            Step::ShutOut(keys) => ring.shut_out(keys),
             Step::Release { nodes, are_lost } => ring.release(nodes, *are_lost),
         }
     }

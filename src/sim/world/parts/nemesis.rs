@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use starling_core::ring::edit::{self, RingEdit};
-use starling_core::ring::version::VersionedRing;
+use starling_core::ring::version::{LostMembers, VersionedRing};
 use starling_core::ring::{Replicas, Weight};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
@@ -84,7 +84,7 @@ impl Nemesis {
     pub(crate) fn draw_ring(&mut self, cluster: &mut Cluster, index: usize) -> Option<VersionedRing> {
         let ring = cluster.hosts[index].node().filter(|_| cluster.swarm.changes_ring())?.ring()?;
         let is_cancelled = self.rng.chance(300);
-        let next = ring.cancel().filter(|_| is_cancelled).or_else(|| {
+        let next = ring.cancel(LostMembers::Return).filter(|_| is_cancelled).or_else(|| {
             let mut edits = Vec::new();
             while edits.is_empty() || (edits.len() < EDITS_MAX && self.rng.chance(300)) {
                 edits.push(self.draw_edit(cluster, ring, edits.len())?);
