@@ -39,6 +39,8 @@ mod layout;
 mod network;
 mod observer;
 pub mod options;
+#[cfg(feature = "test-support")]
+pub mod peers;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 mod platform;

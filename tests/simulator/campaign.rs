@@ -39,7 +39,7 @@ const FAULTS_FOR: Duration = Duration::from_secs(45);
 /// How many failing seeds to shrink. For the rest, only the command is printed.
 const SHRUNK_MAX: usize = 3;
 
-fn requested_seeds() -> Option<Range<u64>> {
+pub(crate) fn requested_seeds() -> Option<Range<u64>> {
     let wanted = std::env::var("STARLING_SEEDS").ok()?;
     let parsed = wanted.split_once("..").map(|(from, to)| (from.parse(), to.parse()));
     match parsed {

@@ -8,6 +8,7 @@ mod campaign;
 mod large_reads;
 mod load;
 mod membership;
+mod peers;
 mod reports;
 mod ring_agreement;
 
