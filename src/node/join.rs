@@ -51,7 +51,8 @@ pub(crate) fn accept(
     let stored_ids = cluster_id.zip(node_id);
     let application =
         Application { is_client: false, name, default_name: unique_name(), cluster, stored_ids };
-    let (key, Welcome { ca, grant, mut peers, seeds, is_member }, _) = apply(invitation, application, data)?;
+    let (key, Welcome { ca, grant, mut peers, seeds, given: inviter, is_member }, _) =
+        apply(invitation, application, data)?;
 
     let (name, cluster) = (grant.name, peers.cluster.clone());
     let issued = Issued::self_signed(ca, key, &Identity::node(&cluster, &name)?, &Scope::default())?;
@@ -66,7 +67,9 @@ pub(crate) fn accept(
     peer.remember(Settings { name: Some(name.clone()), cluster: Some(cluster.clone()), ..flags.clone() });
     // This lasts until the node has started, and has no effect if its data is intact.
     peer.settings.recover = is_member.then_some(true);
-    peer.invited.get_or_insert_default().invitations.push(invitation.id());
+    let invited = peer.invited.get_or_insert_default();
+    invited.invitations.push(invitation.id());
+    invited.seeds = inviter;
     save_list(data, &peers)?;
     save_credentials(data, &issued)?;
     peer.save()?;

@@ -2,7 +2,7 @@
 //! addresses. It keeps these files in its data directory:
 //!
 //! ```text
-//! peer.toml    its settings, in the format of a configuration file, and the tables [invited] and [learned]
+//! peer.toml    its settings, in the format of a configuration file, and the tables [invited], [learned] and [last_start]
 //! client.toml  how commands on its machine connect
 //! access.toml  the cluster's access list
 //! peer.key     its private key
@@ -28,6 +28,7 @@ pub const SETTINGS_FILE: &str = saved_clusters::PEER_FILE;
 
 const INVITED_TABLE: &str = "invited";
 const LEARNED_TABLE: &str = "learned";
+const LAST_START_TABLE: &str = "last_start";
 const HEADER: &str = "# This peer rewrites these settings at every start. Flags override them, and are remembered too.\n\
                       # To forget a setting, stop the peer and delete its line.\n";
 
@@ -41,12 +42,29 @@ pub(crate) struct Peer {
     pub(crate) settings: Settings,
     pub(crate) invited: Option<Invited>,
     pub(crate) learned: Learned,
+    pub(crate) last_start: LastStart,
+}
+
+/// How `starling node` last ran a peer, for other commands. It has no effect on the next start.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LastStart {
+    /// The setting `advertise`, from any source.
+    pub advertise: Option<Vec<String>>,
+}
+
+/// Reads how the peer in this directory last ran.
+pub fn last_start(data: &Path) -> Result<LastStart, ConfigError> {
+    Ok(Peer::load(data)?.map(|peer| peer.last_start).unwrap_or_default())
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Invited {
     /// The ids of all invitations that it has accepted, so that a command that names one just starts the node.
     pub(crate) invitations: Vec<String>,
+    /// The last inviter's host names and forwarded addresses, which the members do not know.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) seeds: Vec<String>,
 }
 
 /// The settings that a peer has learned from its cluster.
@@ -67,6 +85,7 @@ impl Peer {
             settings: Settings::default(),
             invited: None,
             learned: Learned::default(),
+            last_start: LastStart::default(),
         }
     }
 
@@ -90,14 +109,23 @@ impl Peer {
         let invalid = |error| ConfigError::Syntax { path: path.clone(), error: Box::new(error) };
         let invited = table.remove(INVITED_TABLE).map(toml::Value::try_into).transpose().map_err(invalid)?;
         let learned = table.remove(LEARNED_TABLE).map(toml::Value::try_into).transpose().map_err(invalid)?;
+        let last_start =
+            table.remove(LAST_START_TABLE).map(toml::Value::try_into).transpose().map_err(invalid)?;
+        let (learned, last_start) = (learned.unwrap_or_default(), last_start.unwrap_or_default());
         let settings = table.try_into().map_err(invalid)?;
-        Ok(Some(Peer { data: data.to_owned(), settings, invited, learned: learned.unwrap_or_default() }))
+        Ok(Some(Peer { data: data.to_owned(), settings, invited, learned, last_start }))
     }
 
     /// The settings that apply where flags and configuration files are silent.
     pub(crate) fn defaults(&self) -> Settings {
         let listen = self.learned.has_access_list.then(|| addresses::wildcard().to_owned());
         self.settings.clone().or(Settings { listen, ..Settings::default() })
+    }
+
+    /// The seeds that add to those of the settings.
+    pub(crate) fn seeds(&self) -> impl Iterator<Item = String> {
+        let given = self.invited.iter().flat_map(|invited| invited.seeds.iter().cloned());
+        given.chain(self.learned.members.iter().map(ToString::to_string))
     }
 
     /// Adds these flags to the settings, except those that are meant for one run.
@@ -115,6 +143,7 @@ impl Peer {
     pub(crate) fn save(&self) -> Result<(), String> {
         let text = || {
             let mut table = toml::Table::try_from(&self.settings)?;
+            table.insert(LAST_START_TABLE.to_owned(), toml::Value::try_from(&self.last_start)?);
             table.retain(|_, value| value.as_table().is_none_or(|table| !table.is_empty()));
             if let Some(invited) = &self.invited {
                 table.insert(INVITED_TABLE.to_owned(), toml::Value::try_from(invited)?);
@@ -144,6 +173,10 @@ impl PeerStart {
     #[must_use]
     pub fn access_list(&self) -> Option<Arc<Snapshot>> {
         self.credentials.list()
+    }
+
+    pub fn set_last_start(&mut self, start: LastStart) {
+        self.peer.last_start = start;
     }
 
     /// Writes the peer's files, and keeps them current until the node stops. Call this once the node is listening, so

@@ -61,8 +61,7 @@ impl Startup {
 
         let mut defaults = peer.as_ref().map(Peer::defaults).unwrap_or_default();
         let mut settings = given.clone().or(defaults.clone());
-        let members = peer.iter().flat_map(|peer| &peer.learned.members);
-        settings.seeds.get_or_insert_default().extend(members.map(ToString::to_string));
+        settings.seeds.get_or_insert_default().extend(peer.iter().flat_map(Peer::seeds));
         let mut config = settings.resolve()?;
         check_not_bootstrapping_by_mistake(&config, is_first)?;
         let files = config.credentials.clone().filter(|_| in_memory.is_none());

@@ -102,6 +102,8 @@ pub struct Welcome {
     pub peers: AccessList,
     /// The addresses of some peers.
     pub seeds: Vec<SocketAddr>,
+    /// The inviting peer's host names and forwarded addresses, as `HOST:PORT`. The newcomer keeps them for good.
+    pub given: Vec<String>,
     /// Whether a member already has the name, so that a newcomer without data must recover that member.
     pub is_member: bool,
 }

@@ -4,6 +4,7 @@ mod access;
 mod clusters;
 mod conversion;
 mod embedded;
+mod given;
 mod homes;
 mod hosts;
 mod invitations;

@@ -102,8 +102,14 @@ async fn exchange(inviter: &mut Inviter, key: &str, name: &str) -> Result<Welcom
     let answering = async {
         let applicant = inviter.next().await;
         let (ca, grant) = (AUTHORITY.certificate_pem().into(), Grant::peer(applicant.key, name));
-        let welcome =
-            Welcome { ca, grant, peers: AccessList::default(), seeds: Vec::new(), is_member: false };
+        let welcome = Welcome {
+            ca,
+            grant,
+            peers: AccessList::default(),
+            seeds: Vec::new(),
+            given: Vec::new(),
+            is_member: false,
+        };
         let _ = inviter.answer(&applicant, || Ok(welcome));
     };
     zip(applying, answering).await.0

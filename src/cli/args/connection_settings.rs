@@ -18,7 +18,7 @@ use serde::Deserialize;
 use starling_server::config::load_toml;
 use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::authority::development_directory;
-use starling_transport::client_file::FILE_NAME;
+use starling_transport::client_file::{ClientFile, FILE_NAME};
 use starling_transport::saved_clusters::{
     CLUSTER_VARIABLE, Choice, Purpose, SavedClusters, is_running, named_by_environment,
 };
@@ -179,8 +179,19 @@ impl ConnectionSettings {
 
     /// Reads a settings file. Paths in it are relative to the file's directory.
     fn of_file(file: &Path) -> Result<ConnectionSettings, Failure> {
-        let settings: ConnectionSettings =
-            load_toml(file).map_err(|error| Failure::Usage(error.to_string()))?;
+        let settings = match ClientFile::load(&file.with_file_name("")) {
+            Ok(saved) => {
+                let (connect, ClientFile { ca, cert, key, .. }) = (saved.addresses(), saved);
+                ConnectionSettings {
+                    connect: AddressesText::Several(connect).into(),
+                    lab: None,
+                    ca,
+                    cert,
+                    key,
+                }
+            }
+            Err(_) => load_toml(file).map_err(|error| Failure::Usage(error.to_string()))?,
+        };
         let in_directory = |path: Option<PathBuf>| path.map(|path| file.with_file_name("").join(path));
         let settings = ConnectionSettings {
             connect: settings.connect,

@@ -70,11 +70,11 @@ impl Connector {
         let client =
             self.connect_with(self.options.clone()).inspect_err(|error| self.name_other_key(error))?;
         // The saved addresses follow the members, or they would in time all belong to former ones.
-        if let Some((folder, Ok(file))) = self.login.as_ref().map(|folder| (folder, ClientFile::load(folder)))
-            && let addresses = member_addresses(&client.members())
-            && !addresses.is_empty()
+        if let Some((folder, Ok(mut file))) =
+            self.login.as_ref().map(|folder| (folder, ClientFile::load(folder)))
         {
-            let _ = ClientFile { connect: ClientFile::new(&addresses, None).connect, ..file }.save(folder);
+            file.follow_members(&member_addresses(&client.members()));
+            let _ = file.save(folder);
         }
         Ok(client)
     }

@@ -61,9 +61,9 @@ pub(crate) struct InviteArgs {
     /// UDP port on which to wait; 0 picks a free one
     #[arg(long, default_value_t = PORT_DEFAULT)]
     port: u16,
-    /// Where the other machine can reach this one [default: the addresses of this machine's peer]
+    /// Where the other machine can reach this one. It keeps these names and addresses for later connections [default: the addresses of this machine's peer]
     #[arg(long, value_name = "HOST,..", value_delimiter = ',', value_parser = parse_host)]
-    advertise: Vec<IpAddr>,
+    advertise: Vec<Host>,
     /// How long to wait
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = parse_wait)]
     ttl: Duration,
@@ -71,10 +71,20 @@ pub(crate) struct InviteArgs {
     connection: ConnectionArgs,
 }
 
-fn parse_host(text: &str) -> Result<IpAddr, String> {
-    let found = (text.trim().trim_matches(['[', ']']), 0).to_socket_addrs().ok().and_then(Iterator::min);
+/// A host name or address as the user gave it, and its current address.
+#[derive(Clone, Debug)]
+struct Host {
+    text: String,
+    ip: IpAddr,
+}
+
+fn parse_host(text: &str) -> Result<Host, String> {
+    let text = text.trim().trim_matches(['[', ']']);
+    let found = (text, 0).to_socket_addrs().ok().and_then(Iterator::min);
     let usable = found.map(|address| address.ip()).filter(|ip| !ip.is_unspecified() && !ip.is_multicast());
-    usable.ok_or_else(|| "expected the address or host name of this machine; --port sets the port".to_owned())
+    usable
+        .map(|ip| Host { text: text.to_owned(), ip })
+        .ok_or_else(|| "expected the address or host name of this machine; --port sets the port".to_owned())
 }
 
 impl InviteArgs {
@@ -86,7 +96,7 @@ impl InviteArgs {
             None => Invitee::Peer(self.name.clone()),
         };
         let cluster = Cluster::connect(&self.connection, invitee, &self.advertise)?;
-        let inviter = Inviter::bind(self.hosts(&cluster), self.port).map_err(|error| match error {
+        let inviter = Inviter::bind(self.hosts(&cluster)?, self.port).map_err(|error| match error {
             BindError::InUse { .. } => Failure::Failed(format!(
                 "UDP port {} is in use, perhaps by another `starling invite`: choose another with --port",
                 self.port
@@ -127,11 +137,16 @@ impl InviteArgs {
     }
 
     /// The hosts to put into the invitation.
-    fn hosts(&self, cluster: &Cluster) -> Vec<IpAddr> {
-        let mut hosts = self.advertise.clone();
+    fn hosts(&self, cluster: &Cluster) -> Result<Vec<IpAddr>, Failure> {
+        let mut hosts = Vec::from_iter(self.advertise.iter().map(|host| host.ip));
         if hosts.is_empty() {
             hosts.extend(cluster.own_addresses.iter().map(|address| address.ip()));
             hosts.dedup();
+            if hosts.is_empty() {
+                return Err(Failure::failed(
+                    "this peer has no network address yet: try again in a few seconds, or name one with --advertise",
+                ));
+            }
             if hosts.iter().all(IpAddr::is_loopback) {
                 eprintln!(
                     "warning: this peer listens only on loopback, so the invitation works only on this machine. For other machines, restart it with --listen '[::]'\n"
@@ -143,7 +158,7 @@ impl InviteArgs {
                 "note: an invitation has room for {ADDRESSES_MAX} addresses; to use {host}, name it with --advertise"
             );
         }
-        hosts
+        Ok(hosts)
     }
 
     /// Only the command goes to stdout, so that a script can read it.

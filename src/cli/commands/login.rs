@@ -8,6 +8,7 @@ use starling_node::join;
 use starling_transport::Identity;
 use starling_transport::access::from_rights;
 use starling_transport::authority::{Issued, config_directory};
+use starling_transport::client_file::ClientFile;
 use starling_transport::invitation::Application;
 
 use super::node::invitation::{VARIABLE, parse, read_start};
@@ -62,11 +63,11 @@ impl LoginArgs {
         let (role, scope) = rights.ok_or_else(|| Failure::failed("the inviter did not list a client"))?;
         let identity = Identity::client(role, &welcome.grant.name).map_err(Failure::failed)?;
         let issued = Issued::self_signed(welcome.ca, key, &identity, &scope).map_err(Failure::failed)?;
+        let addresses = ClientFile { given: welcome.given, ..ClientFile::new(&welcome.seeds, None) };
         // After a failure the pending key remains, so the same invitation works again.
-        let (saved, name) = saved_clusters::edit(|saved| {
-            saved.add_login(&welcome.peers, &issued, &welcome.seeds, self.replace)
-        })
-        .map_err(Failure::Failed)?;
+        let (saved, name) =
+            saved_clusters::edit(|saved| saved.add_login(&welcome.peers, &issued, addresses, self.replace))
+                .map_err(Failure::Failed)?;
         join::remove_pending_keys(&folder);
         block_on(inviter.confirm());
         let folder = saved.login(&name).unwrap_or(folder);

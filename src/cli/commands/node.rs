@@ -15,7 +15,7 @@ use futures_lite::future::{block_on, zip};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_http::Gateway;
 use starling_http::tokens::Tokens;
-use starling_node::peer::PeerStart;
+use starling_node::peer::{LastStart, PeerStart};
 use starling_node::startup::{Origin, Startup};
 use starling_server::config::{
     HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, ServerConfig, Settings,
@@ -214,7 +214,7 @@ impl NodeArgs {
         let startup =
             Startup::prepare(&sources.flags, files.clone(), &origin, None).map_err(Failure::failed)?;
         let options = startup.server_options();
-        let Startup { defaults, config, credentials, peer } = startup;
+        let Startup { defaults, config, credentials, mut peer } = startup;
         sources.defaults = defaults;
         let mut loaded = Loaded {
             settings: sources.merge(files),
@@ -222,6 +222,9 @@ impl NodeArgs {
             credentials,
             tokens: Tokens::default(),
         };
+        if let Some(peer) = &mut peer {
+            peer.set_last_start(LastStart { advertise: loaded.settings.advertise.clone() });
+        }
         loaded.read_tokens().map_err(Failure::Failed)?;
         let gateway =
             Gateway::start(config.node.name.clone(), loaded.for_gateway(None)).map_err(Failure::Failed)?;

@@ -51,10 +51,11 @@ impl ConnectOptions {
         let choice = chosen.map_err(OptionsError)?.ok_or_else(|| {
             OptionsError(format!("there is no {FILE_NAME} in {}: run `starling login`", directory.display()))
         })?;
-        let ClientFile { connect, ca, cert, key } = ClientFile::load(&choice.folder).map_err(OptionsError)?;
+        let file = ClientFile::load(&choice.folder).map_err(OptionsError)?;
+        let (addresses, ClientFile { ca, cert, key, .. }) = (file.addresses(), file);
         let [ca, cert, key] = [ca, cert, key].map(|file| choice.folder.join(file.unwrap_or_default()));
         let credentials =
             Credentials::load(&ca, &cert, &key).map_err(|error| OptionsError(error.to_string()))?;
-        ConnectOptions::resolve(connect, credentials.only_for(choice.known)).await
+        ConnectOptions::resolve(addresses, credentials.only_for(choice.known)).await
     }
 }

@@ -2,7 +2,6 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use starling_core::access::AccessList;
@@ -72,7 +71,8 @@ impl SavedClusters {
         Ok(name)
     }
 
-    /// Writes the files of a login to the cluster with this access list, and returns the cluster's name.
+    /// Writes the files of a login to the cluster with this access list, and returns the cluster's name. The paths in
+    /// `addresses` are ignored.
     ///
     /// A cluster has one login, so an earlier one is an error unless `replaces` is set. If there is no earlier one,
     /// `replaces` puts this login in the place of the default cluster's, and makes it the default.
@@ -80,7 +80,7 @@ impl SavedClusters {
         &mut self,
         list: &AccessList,
         issued: &Issued,
-        seeds: &[SocketAddr],
+        addresses: ClientFile,
         replaces: bool,
     ) -> Result<String, String> {
         // The inviter chose the name, which becomes part of a path and of commands to paste.
@@ -107,7 +107,8 @@ impl SavedClusters {
         for (file, text) in LOGIN_FILES.into_iter().zip([&issued.ca, &issued.chain, &issued.key]) {
             small_file::replace(&folder, file, text)?;
         }
-        ClientFile::new(seeds, Some(LOGIN_FILES.map(PathBuf::from))).save(&folder)?;
+        let [ca, cert, key] = LOGIN_FILES.map(|file| Some(file.into()));
+        ClientFile { ca, cert, key, ..addresses }.save(&folder)?;
         let saved = self.clusters.entry(name.clone()).or_default();
         saved.identify(&list.cluster, Some(list));
         saved.login = Some(place);

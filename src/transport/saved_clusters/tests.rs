@@ -68,7 +68,7 @@ impl Machine {
 
     fn log_in(&self, cluster: Cluster, replaces: bool) -> Result<String, String> {
         let issued = Issued { ca: cluster.ca(), chain: String::new(), key: String::new() };
-        self.edit(|saved| saved.add_login(&cluster.list(), &issued, &[], replaces))
+        self.edit(|saved| saved.add_login(&cluster.list(), &issued, ClientFile::default(), replaces))
     }
 
     /// The chosen directory, or the error.

@@ -1,14 +1,17 @@
 //! The cluster that a peer or client is invited into, and the checks on an applicant.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use futures_lite::future::block_on;
 use starling_client::{Incarnation, MemberView, Name, NodeId, Phase, Topology};
 use starling_core::access::{Grant, Kind, Rights};
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::RingRequest;
+use starling_node::peer::last_start;
+use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::invitation::{Applicant, Application, Welcome};
 
+use super::Host;
 use crate::args::connection::ConnectionArgs;
 use crate::args::connector::member_addresses;
 use crate::cluster::access::Access;
@@ -30,8 +33,9 @@ pub(super) struct Cluster {
     pub(super) own_addresses: Vec<SocketAddr>,
     name: String,
     invitee: Invitee,
-    /// That peer's port at the hosts that `--advertise` names, since the newcomer may reach no other address.
-    extra_seeds: Vec<SocketAddr>,
+    /// That peer's port at the hosts that `--advertise` names, since the newcomer may reach no other address. Then the
+    /// host names that the peer advertises, of which gossip has only the current addresses.
+    given: Vec<String>,
 }
 
 impl Cluster {
@@ -39,7 +43,7 @@ impl Cluster {
     pub(super) fn connect(
         connection: &ConnectionArgs,
         invitee: Invitee,
-        hosts: &[IpAddr],
+        hosts: &[Host],
     ) -> Result<Cluster, Failure> {
         let mut access = Access::connect(connection)?;
         let is_lone =
@@ -66,10 +70,17 @@ impl Cluster {
                 "the name {name} is taken: choose another, or run `starling access revoke {name}`"
             )));
         }
-        let ports = own_addresses.first().map(SocketAddr::port);
-        let extra_seeds =
-            ports.iter().flat_map(|port| hosts.iter().map(|host| SocketAddr::new(*host, *port))).collect();
-        Ok(Cluster { access, own_addresses, name: list.cluster, invitee, extra_seeds })
+        let port = own_addresses.first().map_or(NODE_PORT, SocketAddr::port);
+        let mut given = Vec::from_iter(hosts.iter().map(|host| complete(&host.text, port)));
+        let advertised = access.connector.peer_directory().and_then(|data| last_start(&data).ok()?.advertise);
+        for text in advertised.into_iter().flatten() {
+            // Port 0 stands for the port that the system has picked.
+            let name = complete(text.strip_suffix(":0").unwrap_or(&text), port);
+            if name.parse::<SocketAddr>().is_err() && !given.contains(&name) {
+                given.push(name);
+            }
+        }
+        Ok(Cluster { access, own_addresses, name: list.cluster, invitee, given })
     }
 
     pub(super) fn has_member(&self, name: &Name) -> bool {
@@ -117,8 +128,8 @@ impl Cluster {
             list.ca().ok_or("the cluster has no CA yet: run `starling access enable`")?.certificate.clone();
         topology.members.retain(|member| member.entry.name != name);
         topology.members.sort_by_key(|member| !member.reachable);
-        let seeds = [self.extra_seeds.clone(), member_addresses(&topology.members)].concat();
-        Ok(Welcome { ca, grant, peers: list.peers_only(), seeds, is_member: !earlier_runs.is_empty() })
+        let (seeds, given) = (member_addresses(&topology.members), self.given.clone());
+        Ok(Welcome { ca, grant, peers: list.peers_only(), seeds, given, is_member: !earlier_runs.is_empty() })
     }
 
     /// `invited` is the name that the invitation is for.
