@@ -11,7 +11,7 @@
 //! listening ports, which opens both routers.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use event_listener::{Event, EventListener};
@@ -38,9 +38,6 @@ pub(crate) fn choose(
     // A neighbour on the same network needs only the first addresses, and all others need the observed ones.
     let at = chosen.len().min(2);
     chosen.splice(at..at, observed.copied());
-    if chosen.is_empty() {
-        chosen.push((Ipv4Addr::LOCALHOST, port).into());
-    }
     let left_out = chosen.split_off(chosen.len().min(ADDRESSES_MAX));
     (chosen, left_out)
 }
@@ -105,7 +102,6 @@ mod tests {
         let machine = Vec::from_iter((1..=8).map(|host| address(host).ip()));
         let (chosen, left_out) = choose(&machine, 7_400, &[address(20), address(3)]);
         assert_eq!((chosen, left_out), ([1, 2, 20, 3, 4, 5, 6, 7].map(address).into(), vec![address(8)]));
-        assert_eq!(choose(&[], 9, &[]).0, ["127.0.0.1:9".parse().unwrap()]);
     }
 
     #[test]

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -144,7 +144,12 @@ impl HostNames {
     pub(super) fn own_addresses(&self) -> Vec<SocketAddr> {
         let port = self.listen.map_or(0, |listen| listen.port());
         if let Some(machine) = &self.machine {
-            return addresses::choose(machine, port, &self.observed).0;
+            let chosen = addresses::choose(machine, port, &self.observed).0;
+            // An offline machine has only loopback, which would lead a node on another machine to itself.
+            let is_local =
+                |seed: &HostName| seed.addresses.first().is_some_and(|first| first.ip().is_loopback());
+            let uses_loopback = chosen.is_empty() && self.seeds.iter().all(is_local);
+            return if uses_loopback { vec![(Ipv4Addr::LOCALHOST, port).into()] } else { chosen };
         }
         let with_port = |address: &SocketAddr| {
             SocketAddr::new(address.ip(), if address.port() == 0 { port } else { address.port() })

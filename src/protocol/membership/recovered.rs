@@ -71,6 +71,10 @@ impl Recovered {
     pub(super) fn resume(&self, mut own: Entry) -> Entry {
         own.addresses.truncate(ADDRESSES_MAX);
         if let Some(stored) = self.entry(own.id) {
+            // A machine that starts offline will probably get its addresses back.
+            if own.addresses.is_empty() {
+                own.addresses.clone_from(&stored.addresses);
+            }
             own.phase = own.phase.max(stored.phase);
             own.amnesia = own.amnesia.max(stored.amnesia);
             if stored.age() >= own.age() {

@@ -108,6 +108,10 @@ impl Host {
         );
     }
 
+    pub(super) fn go_offline(&self) {
+        shell(&self.namespaces, "ip -4 address flush dev eth0");
+    }
+
     /// A command line that runs `starling`, as the host's user would run it.
     pub(super) fn command(&self, line: &str) -> Command {
         super::with_line(self.program(env!("CARGO_BIN_EXE_starling")), line)

@@ -181,3 +181,26 @@ fn node_without_a_route_says_so() {
         assert_says(node.log().lines().last().unwrap(), "no route");
     }
 }
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn peer_that_starts_offline_advertises_loopback_only_while_it_is_alone() {
+    let Some(network) = Network::new() else { return };
+    let (host1, host2) = (network.host(1), network.host(2));
+    host1.go_offline();
+    let peer1 = host1.start("starling node --new");
+    eventually("the lone peer serves", || reaches(&host1, "host1-", "127.0.0.1:7400"));
+    drop(peer1);
+    host1.move_to(1);
+    let _peer1 = host1.start("starling node");
+    eventually("the peer has an address", || reaches(&host1, "host1-", "192.0.2.1:7400"));
+
+    let invitation = Invite::start(host1.command("starling invite"));
+    let peer2 = host2.start(&invitation.line);
+    invitation.finish().ok();
+    drop(peer2);
+    host2.go_offline();
+    let peer2 = host2.start("starling node");
+    wait_for_log(&peer2, "now use this peer");
+    assert!(reaches(&host2, "host2-", "192.0.2.2:7400"), "{:?}", host2.run("starling members"));
+}
