@@ -53,6 +53,12 @@ pub struct LastStart {
     pub advertise: Option<Vec<String>>,
 }
 
+/// Whether the peer in this directory has accepted an invitation.
+#[must_use]
+pub fn is_invited(data: &Path) -> bool {
+    Peer::load(data).is_ok_and(|peer| peer.is_some_and(|peer| peer.invited.is_some()))
+}
+
 /// Reads how the peer in this directory last ran.
 pub fn last_start(data: &Path) -> Result<LastStart, ConfigError> {
     Ok(Peer::load(data)?.map(|peer| peer.last_start).unwrap_or_default())

@@ -15,7 +15,7 @@ use futures_lite::future::{block_on, zip};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_http::Gateway;
 use starling_http::tokens::Tokens;
-use starling_node::peer::{LastStart, PeerStart};
+use starling_node::peer::{LastStart, PeerStart, is_invited};
 use starling_node::startup::{Origin, Startup};
 use starling_server::config::{
     HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, ServerConfig, Settings,
@@ -203,14 +203,22 @@ impl NodeArgs {
         private::set_umask();
         let exit_with_stdin = self.exit_with_stdin;
         // The nodes of a lab inherit the environment, but an invitation there is not meant for them.
-        let invitation = if exit_with_stdin || self.new { None } else { self.invitation.read()? };
-        let origin =
-            invitation.map_or(if self.new { Origin::New } else { Origin::Unstated }, Origin::Invitation);
+        let invitation = if exit_with_stdin || self.new { Ok(None) } else { self.invitation.read() };
+        let uninvited = if self.new { Origin::New } else { Origin::Unstated };
+        let removed_file = self.invitation.removed_file().map(PathBuf::from);
         let mut sources = self.sources();
         let files = sources.read_files().map_err(Failure::Failed)?;
+        let has_joined = || {
+            directory::choose(sources.merge(files.clone()), &uninvited).is_ok_and(|data| is_invited(&data))
+        };
+        let invitation = if removed_file.is_some() && has_joined() { None } else { invitation? };
+        let origin = invitation.map_or(uninvited, Origin::Invitation);
         let chosen = directory::choose(sources.merge(files.clone()), &origin)?;
         sources.flags.data = (sources.flags.data.is_some() || files.data.is_none()).then_some(chosen);
         let (_log, log_filter) = log::start_log(&sources.merge(files.clone()).log.resolve())?;
+        if let Some(file) = removed_file {
+            tracing::info!("{} has no invitation; starting with the key that this peer has", file.display());
+        }
         let startup =
             Startup::prepare(&sources.flags, files.clone(), &origin, None).map_err(Failure::failed)?;
         let options = startup.server_options();

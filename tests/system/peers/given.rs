@@ -31,3 +31,24 @@ fn logins_and_peers_keep_host_names_and_forwarded_addresses() {
     eventually("n2 has restarted", || second.run("get fruit --via n2").out == "apple\n");
     assert_says(&second.read("peer.toml"), &format!(r#"seeds = ["{name}"]"#));
 }
+
+#[test]
+fn only_a_peer_that_has_joined_starts_without_its_invitation_file() {
+    let ((first, _n1), second) = (Machine::first(), Machine::new());
+    let file = second.place.text("invitation");
+    let flags = ["--invite-file", &file];
+    second.fail_to_start(&flags).failed(1, "cannot read the invitation");
+    assert!(second.files().is_empty());
+
+    let invite = first.invite(&[]);
+    fs::write(&file, &invite.line).unwrap();
+    let n2 = second.start(&flags);
+    invite.finish().ok();
+    drop(n2);
+    fs::write(&file, "mistyped").unwrap();
+    second.fail_to_start(&flags).failed(2, "this is not an invitation");
+    fs::write(&file, "").unwrap();
+    wait_for_log(&second.start(&flags), "now use this peer");
+    fs::remove_file(&file).unwrap();
+    wait_for_log(&second.start(&flags), "now use this peer");
+}

@@ -1,7 +1,7 @@
 //! Where `starling node` finds an invitation: in a flag, a file or the environment.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use starling_transport::invitation::{BadInvitation, Invitation, TEXT_BYTES_MAX};
@@ -18,12 +18,21 @@ pub(crate) struct InvitationArgs {
     /// it has accepted the invitation. Other users can read a command line, so prefer the variable [env: STARLING_INVITE]
     #[arg(long, value_name = "TEXT")]
     invite: Option<String>,
-    /// Read the invitation from a file
+    /// Read the invitation from a file. A peer that has joined starts even if the file is missing or empty
     #[arg(long, value_name = "FILE", conflicts_with = "invite")]
     invite_file: Option<PathBuf>,
 }
 
 impl InvitationArgs {
+    /// The `--invite-file`, if it is missing or empty, as a secret may be once it has been used.
+    pub(super) fn removed_file(&self) -> Option<&Path> {
+        self.invite_file.as_deref().filter(|path| match path.metadata() {
+            // A pipe has no length.
+            Ok(about) => about.is_file() && about.len() == 0,
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        })
+    }
+
     pub(super) fn read(&self) -> Result<Option<Invitation>, Failure> {
         let (source, text) = match (&self.invite, &self.invite_file, std::env::var(VARIABLE)) {
             (Some(text), ..) => ("--invite", text.clone()),
