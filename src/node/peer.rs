@@ -19,7 +19,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use starling_core::access::Snapshot;
 use starling_server::access::files::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, save_credentials};
-use starling_server::config::{ConfigError, CredentialFiles, LogSettings, Settings, load_toml};
+use starling_server::config::{ConfigError, CredentialFiles, LogFormat, LogSettings, Settings, load_toml};
 use starling_server::{NodeHandle, addresses};
 use starling_transport::client_file::ClientFile;
 use starling_transport::{Credentials, saved_clusters, small_file};
@@ -51,6 +51,23 @@ pub(crate) struct Peer {
 pub struct LastStart {
     /// The setting `advertise`, from any source.
     pub advertise: Option<Vec<String>>,
+    /// The file of `--config`. Like the other paths, it is absolute.
+    pub config: Option<String>,
+    /// The file of `STARLING_SHARED_SETTINGS`.
+    pub shared_settings: Option<String>,
+    /// Where the relative paths in those two files start; `None` without such files.
+    pub working_directory: Option<String>,
+    /// The user's configuration directory.
+    pub config_directory: Option<String>,
+    /// The flags `--log` and `--log-format`.
+    pub log: Option<String>,
+    pub log_format: Option<LogFormat>,
+}
+
+/// Whether the peer in this directory has recorded that it is in a cluster.
+#[must_use]
+pub fn knows_cluster(data: &Path) -> bool {
+    Peer::load(data).is_ok_and(|peer| peer.is_some_and(|peer| peer.learned.cluster_id.is_some()))
 }
 
 /// Whether the peer in this directory has accepted an invitation.

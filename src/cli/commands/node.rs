@@ -15,7 +15,7 @@ use futures_lite::future::{block_on, zip};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_http::Gateway;
 use starling_http::tokens::Tokens;
-use starling_node::peer::{LastStart, PeerStart, is_invited};
+use starling_node::peer::{PeerStart, is_invited};
 use starling_node::startup::{Origin, Startup};
 use starling_server::config::{
     HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, ServerConfig, Settings,
@@ -231,7 +231,7 @@ impl NodeArgs {
             tokens: Tokens::default(),
         };
         if let Some(peer) = &mut peer {
-            peer.set_last_start(LastStart { advertise: loaded.settings.advertise.clone() });
+            peer.set_last_start(sources.last_start(&loaded.settings));
         }
         loaded.read_tokens().map_err(Failure::Failed)?;
         let gateway =

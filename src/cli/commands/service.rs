@@ -1,13 +1,18 @@
 //! `starling service`: runs this machine's peer under systemd.
 
-use std::path::{Path, PathBuf};
+mod unit;
+
+use std::env;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 
-use starling_node::peer::SETTINGS_FILE;
-use starling_transport::authority::{CONFIG_DIR_VARIABLE, config_directory};
+use starling_node::peer::{SETTINGS_FILE, knows_cluster, last_start};
+use starling_transport::authority::config_directory;
 use starling_transport::saved_clusters::is_running;
 use starling_transport::small_file;
 
+use self::unit::Unit;
 use crate::args::local_path::local_path;
 use crate::args::saved_clusters;
 use crate::failure::{CommandResult, Failure};
@@ -19,7 +24,8 @@ const UNIT: &str = "starling-peer.service";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The unit is starling-peer.service: a user unit, or a system unit for root. Start the peer once with \
-`starling node --new` or an invitation, and stop it, before you install the service.
+`starling node --new` or an invitation, and stop it, before you install the service. The service runs it as the \
+owner of its data directory, and with the --config and log flags of that start.
 
 Examples:
   starling service install
@@ -72,11 +78,8 @@ impl ServiceArgs {
                 return Ok(());
             }
         };
-        let program = std::env::current_exe().map_err(Failure::failed)?;
-        let config = config_directory()
-            .map_err(Failure::failed)
-            .and_then(|path| std::path::absolute(path).map_err(Failure::failed))?;
-        let text = unit(&program, &data, &config, is_root)?;
+        let unit = unit(&data, is_root)?;
+        let text = unit.text()?;
         if dry_run {
             text.lines().for_each(output::line);
             return Ok(());
@@ -85,6 +88,13 @@ impl ServiceArgs {
             return Err(Failure::failed(
                 "the peer is running: stop it first, so that the service can start it",
             ));
+        }
+        if let Some((user, _)) = unit.owner.filter(|(user, _)| run("id", &[&user.to_string()]).is_err()) {
+            return Err(Failure::Failed(format!(
+                "{} belongs to user {user}, who has no account, so systemd cannot run the peer: create the account, or \
+                 change the directory's owner",
+                data.display()
+            )));
         }
         // This fails, before anything is written, if systemd does not run.
         systemctl(&["daemon-reload"])?;
@@ -112,7 +122,8 @@ fn joined_peer(data: Option<PathBuf>) -> Result<PathBuf, Failure> {
     let has_joined = |data: &PathBuf| {
         let is_outside =
             || starling_server::stored_identity(data).is_ok_and(|(_, cluster)| cluster.is_none());
-        data.join(SETTINGS_FILE).exists() && !is_outside()
+        // Opening the directory may create files, which must not belong to another user.
+        knows_cluster(data) || is_own(data) && data.join(SETTINGS_FILE).exists() && !is_outside()
     };
     data.filter(has_joined).ok_or_else(|| {
         Failure::failed(
@@ -121,25 +132,51 @@ fn joined_peer(data: Option<PathBuf>) -> Result<PathBuf, Failure> {
     })
 }
 
-fn unit(program: &Path, data: &Path, config: &Path, is_root: bool) -> Result<String, Failure> {
-    let (program, data) = (quoted("", program)?, quoted("", data)?.replace('$', "$$"));
-    let config = quoted(&format!("{CONFIG_DIR_VARIABLE}="), config)?;
-    let target = if is_root { "multi-user" } else { "default" };
-    Ok(format!(
-        "[Unit]\nDescription=Starling peer\nStartLimitIntervalSec=0\n\n\
-         [Service]\nType=exec\nExecStart={program} node --data {data}\nEnvironment={config}\n\
-         Restart=always\nRestartSec=2s\n# The peer exits with this code once it has been removed.\n\
-         RestartPreventExitStatus=3\nTimeoutStopSec=30s\nNoNewPrivileges=yes\nUMask=0077\n\n\
-         [Install]\nWantedBy={target}.target\n"
-    ))
+/// Describes the service of the peer in `data`.
+fn unit(data: &Path, is_root: bool) -> Result<Unit, Failure> {
+    let (about, mut start) =
+        (data.metadata().map_err(Failure::failed)?, last_start(data).map_err(Failure::failed)?);
+    let is_own = is_own(data);
+    if !is_own && !is_root {
+        return Err(Failure::Failed(format!(
+            "{} belongs to another user: run this command as that user, or as root",
+            data.display()
+        )));
+    }
+    if let Some(file) = start.config.as_ref().filter(|file| !Path::new(file).is_file()) {
+        return Err(Failure::Failed(format!(
+            "the peer last ran with --config {file}, which is not a file now, so nothing was installed. Start the peer \
+             once with the settings that the service should have"
+        )));
+    }
+    if is_own && start.config_directory.is_none() {
+        let directory = absolute(config_directory().map_err(Failure::failed)?).map_err(Failure::failed)?;
+        start.config_directory = Some(directory.to_string_lossy().into_owned());
+    }
+    let owner = (!is_own).then(|| (about.uid(), about.gid()));
+    Ok(Unit { program: program()?, data: data.to_owned(), start, owner, is_system: is_root })
 }
 
-/// One word of a unit file; see systemd.syntax(7).
-fn quoted(prefix: &str, path: &Path) -> Result<String, Failure> {
-    let text = path.to_str().filter(|text| !text.contains(char::is_control));
-    let text =
-        text.ok_or_else(|| Failure::Failed(format!("a systemd unit cannot name the path {path:?}")))?;
-    Ok(format!("\"{prefix}{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%")))
+fn is_own(data: &Path) -> bool {
+    data.metadata().is_ok_and(|about| about.uid() == rustix::process::geteuid().as_raw())
+}
+
+/// The path of this binary. Package managers keep each release in a directory of its own, and move a symbolic link at an
+/// upgrade, so this prefers a link: the one that was run, or one in `PATH`.
+fn program() -> Result<PathBuf, Failure> {
+    let real = env::current_exe().and_then(|path| path.canonicalize()).map_err(Failure::failed)?;
+    let typed = PathBuf::from(env::args_os().next().unwrap_or_default());
+    let (name, search) = (typed.file_name().unwrap_or_default(), env::var_os("PATH").unwrap_or_default());
+    let in_path = env::split_paths(&search).map(|folder| folder.join(name));
+    let mut candidates = (typed != name).then(|| typed.clone()).into_iter().chain(in_path).flat_map(absolute);
+    let link =
+        candidates.find(|path| *path != real && path.canonicalize().is_ok_and(|target| target == real));
+    let Some(link) = link else { return Ok(real) };
+    // The unit must not depend on the directory in which this command runs.
+    let start = link.ancestors().find(|start| start.ends_with(".."));
+    let resolved =
+        start.and_then(|start| Some(start.canonicalize().ok()?.join(link.strip_prefix(start).ok()?)));
+    Ok(resolved.unwrap_or(link))
 }
 
 fn run(program: &str, words: &[&str]) -> CommandResult {

@@ -1,12 +1,14 @@
 //! Loads a node's settings and credentials, at startup and on reload.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf, absolute};
 
 use starling_http::GatewayConfig;
 use starling_http::tokens::Tokens;
+use starling_node::peer::LastStart;
 use starling_server::NodeHandle;
 use starling_server::config::{ServerConfig, Settings};
 use starling_transport::Credentials;
+use starling_transport::authority::config_directory;
 
 /// Where the settings come from.
 pub(super) struct Sources {
@@ -25,6 +27,21 @@ impl Sources {
         let read =
             files.try_fold(Settings::default(), |all, file| Settings::load(file).map(|more| all.or(more)));
         read.map_err(|error| error.to_string())
+    }
+
+    /// What a peer records about this start. `settings` are those of all sources.
+    pub(super) fn last_start(&self, settings: &Settings) -> LastStart {
+        let text = |path: &Path| Some(absolute(path).ok()?.to_string_lossy().into_owned());
+        let has_files = self.file.is_some() || self.shared_file.is_some();
+        LastStart {
+            advertise: settings.advertise.clone(),
+            config: self.file.as_deref().and_then(text),
+            shared_settings: self.shared_file.as_deref().and_then(text),
+            working_directory: text(Path::new(".")).filter(|_| has_files),
+            config_directory: config_directory().ok().as_deref().and_then(text),
+            log: self.flags.log.level.clone(),
+            log_format: self.flags.log.format,
+        }
     }
 
     /// All settings, given those of the files.
