@@ -31,9 +31,17 @@ pub(super) enum Carrier {
     Tcp,
     Unix,
     Tls,
+    /// TLS on the TCP port that has the number of the node's UDP port. Nobody has asked for it, so it shows no more than QUIC.
+    NodePortTls,
     Quic,
     /// TCP, on an address that serves only probes and metrics.
     Monitoring,
+}
+
+impl Carrier {
+    pub(super) fn is_tls_over_tcp(self) -> bool {
+        matches!(self, Carrier::Tls | Carrier::NodePortTls)
+    }
 }
 
 /// The permissions of a token or certificate, and the meter for its requests.

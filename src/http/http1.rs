@@ -63,7 +63,7 @@ impl Listener {
     }
 
     pub(super) fn new(socket: listener::Listener, carrier: Carrier) -> Listener {
-        let url = socket.address().url(if carrier == Carrier::Tls { "https" } else { "http" });
+        let url = socket.address().url(if carrier.is_tls_over_tcp() { "https" } else { "http" });
         Listener { socket, carrier, url }
     }
 
@@ -128,14 +128,14 @@ impl Connection {
             let _ = stream.get_ref().set_tcp_user_timeout(Some(BODY_TIMEOUT));
         }
         let stream = WriteTimeout::new(stream);
-        if carrier != Carrier::Tls {
+        if !carrier.is_tls_over_tcp() {
             return self.serve(stream, carrier, None).await;
         }
         let acceptor =
             TlsAcceptor::from(tls::https_server(self.gateway.config().credentials.as_ref()?).ok()?);
         let stream = timeout(READ_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()?;
         let certificate = stream.get_ref().1.peer_certificates().map(|chain| PeerCertificate(chain.to_vec()));
-        self.serve(stream, Carrier::Tls, certificate).await
+        self.serve(stream, carrier, certificate).await
     }
 
     async fn serve(

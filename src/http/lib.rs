@@ -36,6 +36,7 @@ mod transaction;
 mod watch;
 mod write_timeout;
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_std::channel::Sender;
@@ -81,8 +82,8 @@ pub struct Gateway {
     sockets: Limiter,
     /// Set when the node begins to stop.
     draining: Latch,
-    /// The URLs of the HTTP/1.1 listeners that serve the API.
-    pub urls: Vec<String>,
+    /// The carrier and URL of each HTTP/1.1 listener.
+    listeners: Mutex<Vec<(Carrier, String)>>,
     /// Where the endpoint sends HTTP/3 connections; `None` if HTTP/3 is disabled.
     pub http3: Option<Sender<Http3Connection>>,
 }
@@ -113,11 +114,7 @@ impl Gateway {
         let gateway = Arc::new(Gateway {
             backend,
             namespace,
-            urls: listeners
-                .iter()
-                .filter(|listener| listener.carrier != Carrier::Monitoring)
-                .map(|listener| listener.url.clone())
-                .collect(),
+            listeners: Mutex::default(),
             http3: config.http.http3.then_some(sender),
             config: Mutex::new(Arc::new(config)),
             requests: Limiter::default(),
@@ -125,14 +122,42 @@ impl Gateway {
             sockets: Limiter::default(),
             draining: Latch::default(),
         });
-        for listener in listeners {
-            let what =
-                if listener.carrier == Carrier::Monitoring { "probes and metrics" } else { "HTTP/1.1" };
-            tracing::info!(url = listener.url, "listening for {what}");
-            async_std::task::spawn(listener.accept(Arc::clone(&gateway)));
-        }
+        listeners.into_iter().for_each(|listener| gateway.accept_on(listener));
         async_std::task::spawn(http3::accept(Arc::clone(&gateway), connections));
         gateway
+    }
+
+    /// Serves HTTPS over TCP at the node's UDP address, so that one URL works with and without HTTP/3. Does nothing if
+    /// HTTP/3 is disabled, or if HTTPS is served already.
+    pub fn serve_node_port(self: &Arc<Gateway>, address: SocketAddr) {
+        if self.http3.is_none() || self.listeners().iter().any(|(carrier, _)| carrier.is_tls_over_tcp()) {
+            return;
+        }
+        match http1::Listener::bind(address, Carrier::NodePortTls, "https") {
+            Ok(listener) => self.accept_on(listener),
+            Err(error) => tracing::warn!("serving no HTTPS over TCP: {error}"),
+        }
+    }
+
+    fn accept_on(self: &Arc<Gateway>, listener: http1::Listener) {
+        let what = if listener.carrier == Carrier::Monitoring { "probes and metrics" } else { "HTTP/1.1" };
+        tracing::info!(url = listener.url, "listening for {what}");
+        self.listeners().push((listener.carrier, listener.url.clone()));
+        async_std::task::spawn(listener.accept(Arc::clone(self)));
+    }
+
+    /// The URLs of the HTTP/1.1 listeners that serve the API.
+    pub fn urls(&self) -> Vec<String> {
+        let listeners = self.listeners();
+        listeners
+            .iter()
+            .filter(|(carrier, _)| *carrier != Carrier::Monitoring)
+            .map(|(_, url)| url.clone())
+            .collect()
+    }
+
+    fn listeners(&self) -> MutexGuard<'_, Vec<(Carrier, String)>> {
+        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies `config` to all later requests, including those on open connections.

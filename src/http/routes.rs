@@ -196,7 +196,7 @@ pub(super) async fn respond(
     set_header(&mut response, "x-content-type-options", Some("nosniff"));
     set_header(&mut response, "access-control-expose-headers", origin.as_ref().map(|_| CORS_HEADERS.1));
     set_header(&mut response, "access-control-allow-origin", origin);
-    let node = config.node.as_ref().filter(|_| peer.carrier == Carrier::Tls && gateway.http3.is_some());
+    let node = config.node.as_ref().filter(|_| peer.carrier.is_tls_over_tcp() && gateway.http3.is_some());
     set_header(&mut response, "alt-svc", node.map(|node| format!("h3=\":{}\"", node.address().port())));
     if request.head.method == Method::HEAD {
         *response.body_mut() = Body::Whole(Bytes::new());
@@ -237,7 +237,9 @@ pub(super) async fn dispatch(
     let query = &Query::parse(request.head.uri.query().unwrap_or_default(), route.parameters)?;
     let key = route.subject(key, query).map(|name| gateway.namespace.key(name));
     let is_public = route.action == Action::Metrics
-        && (is_monitoring || (peer.carrier != Carrier::Quic && gateway.config().http.public_metrics));
+        && (is_monitoring
+            || (!matches!(peer.carrier, Carrier::Quic | Carrier::NodePortTls)
+                && gateway.config().http.public_metrics));
     if let Some(role) = route.role.filter(|_| !is_public) {
         Caller::of(peer, request, query)?
             .authorize(role, key.as_deref(), gateway, &mut request.meter)

@@ -7,6 +7,7 @@ mod embedded;
 mod given;
 mod homes;
 mod hosts;
+mod https;
 mod invitations;
 mod machine;
 mod network;

@@ -221,7 +221,7 @@ impl GatewayArgs {
 
         let variables = [
             ("REDIS_URL", redis_url),
-            ("HTTP_URL", http.as_ref().map(|http| http.urls.concat())),
+            ("HTTP_URL", http.as_ref().map(|http| http.urls().concat())),
             ("METRICS_URL", metrics_url),
             ("PASSWORD_FILE", password.map(|password| password.file.display().to_string())),
         ];

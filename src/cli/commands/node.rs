@@ -136,7 +136,7 @@ pub(crate) struct NodeArgs {
     /// http.listen]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
-    /// Serve HTTP/1.1 with TLS on this TCP address [file: http.listen_tls]
+    /// Serve HTTP/1.1 with TLS on this TCP address [default: for a peer, the --listen address] [file: http.listen_tls]
     #[arg(long, value_name = "HOST:PORT")]
     https: Option<String>,
     /// Serve /metrics, /health and /ready without credentials, and no keys, on this TCP address [file:
@@ -329,6 +329,7 @@ impl Observer for Services {
         if let Some(peer) = &self.peer {
             peer.follow(&node);
             if peer.is_peer {
+                self.gateway.serve_node_port(node.address());
                 let current = peer.access_list();
                 let list = current.as_ref().map(|current| &current.list);
                 saved_clusters::on_peer_started(&self.config.data, node.local_address(), list, peer.is_first);

@@ -1,5 +1,7 @@
 //! `starling token`: bearer tokens for HTTP and Redis clients.
 
+mod example;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -105,8 +107,10 @@ impl TokenArgs {
                 let kind = Kind::Token(to_rights(grant.role, &grant.scope, grant.expires));
                 let request =
                     AccessRequest::Grant(access::Grant::new(tokens::id_of(&token), &new.name, kind));
-                Access::connect(&connection)?.list_after(request)?;
+                let access = Access::connect(&connection)?;
+                access.list_after(request)?;
                 output::line(&token);
+                example::print(&access, connection.cluster.as_deref(), &grant.scope);
             }
             TokenCommand::Revoke { name, connection } => revoke(&connection, &name, "token", is_token)?,
             TokenCommand::Add(new) => {

@@ -216,7 +216,7 @@ impl State {
         values.insert("cert.issuer".to_owned(), self.current.credentials.issuer());
         values.insert("http.tokens".to_owned(), self.current.tokens.fingerprint());
         NodeSettings {
-            http_urls: self.gateway.urls.clone(),
+            http_urls: self.gateway.urls(),
             values,
             pending_restart,
             reload_errors: self.errors.clone(),
