@@ -13,7 +13,8 @@ use futures_lite::future;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{
-    Answer, Code, ListKeys, ListedKeys, Problem, Read, ReadAnswer, ReadMode, Request,
+    Answer, AvailableKeys, Code, ListKeys, ListedKeys, Problem, RangeRequest, Read, ReadAnswer, ReadMode,
+    Request,
 };
 use starling_core::wire::direct_read::Skipped;
 
@@ -46,9 +47,27 @@ pub(crate) async fn list_keys(
     ask: ListKeys,
     options: CommonOptions,
 ) -> Result<ListedKeys, ReadError> {
-    let target = cluster.via().map_or(Target::Any, Target::Node);
     let extract = |answer| if let Answer::Keys(listed) = answer { Some(listed) } else { None };
-    let query = Query { request: ask.into(), extract };
+    list(cluster, Query { request: ask.into(), extract }, options).await
+}
+
+/// Sends one request of a listing that may leave out slots.
+pub(crate) async fn list_available(
+    cluster: &Arc<Cluster>,
+    ask: ListKeys,
+    options: CommonOptions,
+) -> Result<AvailableKeys, ReadError> {
+    let extract =
+        |answer| if let Answer::AvailableKeys(available) = answer { Some(*available) } else { None };
+    list(cluster, Query { request: Request::Range(RangeRequest::ListAvailable(ask)), extract }, options).await
+}
+
+async fn list<T>(
+    cluster: &Arc<Cluster>,
+    query: Query<fn(Answer) -> Option<T>>,
+    options: CommonOptions,
+) -> Result<T, ReadError> {
+    let target = cluster.via().map_or(Target::Any, Target::Node);
     let policy = Policy { kind: RequestKind::of(&query.request), ..cluster.policy(target, options) };
     Ok(operation::run(cluster, policy, query).await.map_err(ReadError::from)?.value)
 }

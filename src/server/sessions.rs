@@ -172,7 +172,10 @@ fn required_role(request: &Request) -> Role {
         Request::Key(KeyRequest::Write(_)) | Request::Range(RangeRequest::Insert(_)) => Role::Writer,
         Request::Key(KeyRequest::Read(_) | KeyRequest::Explain { .. })
         | Request::Range(
-            RangeRequest::ListKeys(_) | RangeRequest::PollChanges(_) | RangeRequest::PollDecisions(_),
+            RangeRequest::ListKeys(_)
+            | RangeRequest::ListAvailable(_)
+            | RangeRequest::PollChanges(_)
+            | RangeRequest::PollDecisions(_),
         ) => Role::Reader,
         Request::Node(request) => match request {
             NodeRequest::Ring(request) if request.is_question() => Role::Reader,
@@ -206,7 +209,9 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
             RangeRequest::Insert(insert) => insert.entries.iter().all(|(key, _)| scope.contains(key)),
             RangeRequest::PollChanges(poll) => scope.contains(&poll.prefix),
             RangeRequest::PollDecisions(poll) => scope.contains(&poll.prefix),
-            RangeRequest::ListKeys(list) => scope.contains_range(&list.range),
+            RangeRequest::ListKeys(list) | RangeRequest::ListAvailable(list) => {
+                scope.contains_range(&list.range)
+            }
         },
         Request::Node(request) => match request {
             NodeRequest::DirectRead(read) => {

@@ -68,7 +68,7 @@ impl RequestKind {
             Request::Node(NodeRequest::DirectRead(_)) => RequestKind::DirectRead,
             Request::Key(KeyRequest::Read(read)) => RequestKind::Read(read.r),
             Request::Key(KeyRequest::Write(write)) => RequestKind::of_write(write),
-            Request::Range(RangeRequest::ListKeys(list)) => {
+            Request::Range(RangeRequest::ListKeys(list) | RangeRequest::ListAvailable(list)) => {
                 RequestKind::Listing { r: list.r, is_large: list.keys_max > SMALL_PAGE_KEYS_MAX }
             }
             _ => RequestKind::Other,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::{Stream, StreamExt, future, stream};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Code, Level, ListKeys, ListedKeys, Problem};
+use starling_core::wire::client::{AvailableKeys, Code, Level, ListKeys, ListedKeys, Problem};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
 use super::get::Get;
@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::error::ReadError;
 use crate::options::CommonOptions;
 use crate::read::consistent::ConsistentRead;
-use crate::read::list_keys;
+use crate::read::{list_available, list_keys};
 use crate::results::reading::Reading;
 
 /// The page size unless [`List::limit`] overrides it.
@@ -293,6 +293,15 @@ impl List {
     #[doc(hidden)]
     pub async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
         list_keys(&self.cluster, ask, self.options).await
+    }
+
+    /// Requests the first page of the slots that have enough reachable replicas. Its keys may be undecided, as with
+    /// [`request`](List::request).
+    #[doc(hidden)]
+    pub async fn available(&self) -> Result<AvailableKeys, ReadError> {
+        let (range, keys_max) = (self.narrowed_range(), KEYS_MAX);
+        let ask = ListKeys { range, keys_max, judges_expiry: true, r: self.r, includes_deleted: false };
+        list_available(&self.cluster, ask, self.options).await
     }
 
     /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,

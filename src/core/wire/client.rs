@@ -22,7 +22,7 @@ pub use super::explanation::{Explanation, GcStatus, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
 pub use super::gc::{GcCause, GcWait, Obstacle};
 pub use super::insert::{Insert, Inserted};
-pub use super::keys::{ListKeys, ListedKeys};
+pub use super::keys::{AvailableKeys, ListKeys, ListedKeys};
 pub use super::local_record::{LocalRecord, ReadLocal};
 pub use super::problem::{Code, Problem, Reason};
 pub use super::request::{KeyRequest, NodeRequest, RangeRequest, Request, ServerRequest};
@@ -165,6 +165,8 @@ pub enum Answer {
     Access(Box<AccessAnswer>),
     /// Response to `PollDecisions`.
     Decided(DecidedKeys),
+    /// Response to `ListAvailable`.
+    AvailableKeys(Box<AvailableKeys>),
 }
 
 impl Answer {

@@ -53,6 +53,14 @@ pub struct ListedKeys {
     pub through: Option<Bytes>,
 }
 
+/// A page of a listing that may leave out slots.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AvailableKeys {
+    pub listed: ListedKeys,
+    /// The slots that had too few replicas. The page has none of their keys.
+    pub gaps: SlotSet,
+}
+
 /// A message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeysMessage {

@@ -44,6 +44,8 @@ pub enum RangeRequest {
     Insert(Insert),
     /// Fetches the keys that transactions have written during a backup.
     PollDecisions(PollDecisions),
+    /// Like `ListKeys`, but leaves out the slots that have too few reachable replicas, instead of failing.
+    ListAvailable(ListKeys),
 }
 
 /// A request that a node answers from its own state, without a quorum.
@@ -96,9 +98,10 @@ impl Request {
             Request::Node(NodeRequest::DirectRead(read)) => {
                 (read.keys.iter().map(|asked| asked.key.len()).sum(), 0, 0)
             }
-            Request::Range(RangeRequest::ListKeys(ListKeys { range, .. })) => {
-                (range.from.len() + range.to.as_ref().map_or(0, Bytes::len), 0, 0)
-            }
+            Request::Range(
+                RangeRequest::ListKeys(ListKeys { range, .. })
+                | RangeRequest::ListAvailable(ListKeys { range, .. }),
+            ) => (range.from.len() + range.to.as_ref().map_or(0, Bytes::len), 0, 0),
             // An insert has many keys. The client's connection rejects the request if it is too large as a
             // whole.
             Request::Range(RangeRequest::Insert(_)) | Request::Node(_) | Request::Server(_) => (0, 0, 0),

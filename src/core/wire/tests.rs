@@ -177,6 +177,10 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
             "list-keys-in-reverse",
             Request::from(ListKeys { range: reverse_range(), r: Level::One, ..ListKeys::default() }),
         ),
+        (
+            "list-available",
+            Request::Range(RangeRequest::ListAvailable(ListKeys { range: range(), ..ListKeys::default() })),
+        ),
         ("poll-changes", Request::from(PollChanges { prefix: key(), cursor: Some(cursor()) })),
         (
             "poll-decisions",
@@ -333,6 +337,7 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
                 initial_members: Vec::new(),
             }),
         ),
+        ("available-keys", Answer::AvailableKeys(Box::default())),
         ("keys", Answer::Keys(ListedKeys { keys: vec![key()], undecided: vec![0], through: Some(key()) })),
         (
             "local-record",

@@ -211,7 +211,7 @@ impl Node {
             Request::Range(request) => {
                 match &request {
                     RangeRequest::Insert(insert) => self.counts.writes += insert.entries.len() as u64,
-                    RangeRequest::ListKeys(_) => self.counts.reads += 1,
+                    RangeRequest::ListKeys(_) | RangeRequest::ListAvailable(_) => self.counts.reads += 1,
                     RangeRequest::PollChanges(_) | RangeRequest::PollDecisions(_) => {}
                 }
                 return self.coordinate(now, client, out, |coordinator, origin, env| {

@@ -17,7 +17,7 @@ use super::get::Get;
 use super::operation::{ChosenState, Event, Operation, Progress, Successor, boxed};
 use super::ranges::decisions::DecisionPoll;
 use super::ranges::insert::{self, BulkInsert};
-use super::ranges::listing::Listing;
+use super::ranges::listing::{Listing, Slots};
 use super::ranges::watch::Poll;
 use super::reads::explain::Explain;
 use super::reads::local_read::LocalRead;
@@ -128,7 +128,10 @@ impl Coordinator {
         let deadline = deadline_after(timeout, env);
         match request {
             RangeRequest::ListKeys(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
-                boxed(Listing::start(request, origin, ask, deadline, env))
+                boxed(Listing::start(request, origin, ask, Slots::All, deadline, env))
+            }),
+            RangeRequest::ListAvailable(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
+                boxed(Listing::start(request, origin, ask, Slots::Available, deadline, env))
             }),
             RangeRequest::PollChanges(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
                 boxed(Poll::start(request, origin, ask, deadline, env))

@@ -46,7 +46,7 @@ impl Operation {
                 | Mutation::Step(_)
                 | Mutation::Replace(_) => Operation::Conditional,
             },
-            Request::Range(RangeRequest::ListKeys(_)) => Operation::List,
+            Request::Range(RangeRequest::ListKeys(_) | RangeRequest::ListAvailable(_)) => Operation::List,
             Request::Range(RangeRequest::PollChanges(_)) => Operation::Watch,
             Request::Range(RangeRequest::Insert(_)) => Operation::Insert,
             Request::Key(KeyRequest::Explain { .. })

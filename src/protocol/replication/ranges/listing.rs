@@ -8,8 +8,10 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem};
-use starling_core::wire::keys::{KEY_PAGE_BYTES_MAX, KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::keys::{
+    AvailableKeys, KEY_PAGE_BYTES_MAX, KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys,
+};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::key_pages;
 use crate::replication::env::{Origin, ReplicationEnv};
@@ -27,10 +29,19 @@ pub(crate) struct Listing {
     request: RequestId,
     origin: Origin,
     ask: ListKeys,
+    slots: Slots,
     deadline: Moment,
     /// Counts the pages without gaps. A replica whose page has gaps is asked again, because it may close them.
     round: Round<RingQuorum>,
     pages: Vec<(NodeId, KeyPage)>,
+}
+
+/// The slots that a listing must cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Slots {
+    All,
+    /// Those for which enough replicas have a page, once every reachable replica has replied. The response names the rest.
+    Available,
 }
 
 impl Listing {
@@ -39,14 +50,15 @@ impl Listing {
         request: RequestId,
         origin: Origin,
         ask: ListKeys,
+        slots: Slots,
         deadline: Moment,
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Listing> {
         let ask = ListKeys { keys_max: ask.keys_max.clamp(1, KEYS_MAX), ..ask };
         let quorum = RingQuorum::new(env.node.slots.view.replica_sets(), ask.r);
         let round = Round::resending_after(env.config.resend_after, quorum, env);
-        let listing = Listing { request, origin, ask, deadline, round, pages: Vec::new() };
-        if !listing.round.is_possible(env) {
+        let mut listing = Listing { request, origin, ask, slots, deadline, round, pages: Vec::new() };
+        if slots == Slots::All && !listing.round.is_possible(env) {
             env.answer(origin, Answer::Refused(listing.unavailable(env)));
             return None;
         }
@@ -55,18 +67,20 @@ impl Listing {
     }
 
     /// Sends the request to every replica that has not replied yet, including this node.
-    fn ask_replicas(&self, env: &mut ReplicationEnv<'_>) {
+    fn ask_replicas(&mut self, env: &mut ReplicationEnv<'_>) {
         let replicas = env.node.slots.view.replica_sets().replica_count();
         // Each node holds about this share of the keys. Ask for a few more to allow for uneven distribution.
         let share =
             (self.ask.keys_max as usize * env.node.slots.view.fewest_replicas()).div_ceil(replicas.max(1));
         let keys_max = self.ask.keys_max.min((share + share / 4 + 16) as u32);
         let digest = env.node.slots.view.digest();
-        for replica in self.round.quorum.unanswered() {
+        for replica in Vec::from_iter(self.round.quorum.unanswered()) {
             let (request, range) = (self.request, self.ask.range.clone());
             if replica == env.node.id {
                 // If this node cannot reply now, the other replicas must form the quorum.
-                let _ = key_pages::read(replica, request, digest, range, keys_max, env);
+                if let Err(reason) = key_pages::read(replica, request, digest, range, keys_max, env) {
+                    self.add_refusal(replica, &reason);
+                }
             } else if env.node.can_reach(replica) {
                 let message = KeysMessage::Ask { request, digest, range, keys_max };
                 env.node.send(replica, PeerMessage::Keys(message));
@@ -74,7 +88,7 @@ impl Listing {
         }
     }
 
-    fn on_page(&mut self, from: NodeId, page: KeyPage, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn add_page(&mut self, from: NodeId, page: KeyPage) {
         if self.round.quorum.unanswered().any(|replica| replica == from) {
             if page.gaps.is_empty() {
                 self.round.quorum.accept(from);
@@ -82,34 +96,66 @@ impl Listing {
             self.pages.retain(|(earlier, _)| *earlier != from);
             self.pages.push((from, page));
         }
+    }
+
+    /// A replica that can read none of its slots may stay so for long, so a listing of the available slots does not wait for it.
+    fn add_refusal(&mut self, from: NodeId, reason: &PeerRefusal) {
+        if self.slots == Slots::Available && *reason == PeerRefusal::Rebuilding {
+            self.add_page(from, KeyPage { gaps: SlotSet::all(), ..KeyPage::default() });
+        }
+    }
+
+    fn answer_if_complete(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let has_gaps = self.pages.iter().any(|(_, page)| !page.gaps.is_empty());
         let is_reached =
             self.round.quorum.is_reached() || has_gaps && self.covers_every_slot(self.ask.r, env);
         planted!(ListingOfOneReplica => let is_reached = true);
+        let is_awaited = |replica| {
+            self.page_of(replica).is_none() && (replica == env.node.id || env.node.can_reach(replica))
+        };
+        let mut gaps = None;
         if !is_reached {
-            return Progress::Pending;
+            if self.slots == Slots::All || self.round.quorum.unanswered().any(is_awaited) {
+                return Progress::Pending;
+            }
+            let uncovered = gaps
+                .insert(SlotSet::from_iter(Slot::all().filter(|slot| !self.covers(*slot, self.ask.r, env))));
+            for (_, page) in &mut self.pages {
+                page.keys.retain(|(key, _)| !uncovered.contains(Slot::of_key(key)));
+            }
         }
         let quorum_of = |key: &[u8]| Quorum::of_reads(&env.node.slots.of_key(key), self.ask.r);
         let listed = merge(std::mem::take(&mut self.pages), &self.ask, quorum_of);
-        env.answer(self.origin, Answer::Keys(listed));
+        let answer = match self.slots {
+            Slots::All => Answer::Keys(listed),
+            Slots::Available => {
+                Answer::AvailableKeys(Box::new(AvailableKeys { listed, gaps: gaps.unwrap_or_default() }))
+            }
+        };
+        env.answer(self.origin, answer);
         Progress::Done
     }
 
-    /// Whether the pages include `level` replicas of every slot. A page does not count for its gaps.
+    fn page_of(&self, node: NodeId) -> Option<&KeyPage> {
+        self.pages.iter().find(|(from, _)| *from == node).map(|(_, page)| page)
+    }
+
+    /// Whether the pages include `level` replicas of the slot. A page does not count for its gaps.
+    fn covers(&self, slot: Slot, level: Level, env: &ReplicationEnv<'_>) -> bool {
+        Quorum::over(env.node.slots.view.slot(slot).quorum_sets(), level)
+            .is_possible(|replica| self.page_of(replica).is_some_and(|page| !page.gaps.contains(slot)))
+    }
+
+    /// Whether the pages include `level` replicas of every slot.
     fn covers_every_slot(&self, level: Level, env: &ReplicationEnv<'_>) -> bool {
-        let view = &env.node.slots.view;
-        let page_of = |node| self.pages.iter().find(|(from, _)| *from == node).map(|(_, page)| page);
-        let is_covered = |slot: Slot| {
-            Quorum::over(view.slot(slot).quorum_sets(), level)
-                .is_possible(|replica| page_of(replica).is_some_and(|page| !page.gaps.contains(slot)))
-        };
-        RingQuorum::new(view.replica_sets(), level).is_possible(|node| page_of(node).is_some())
+        RingQuorum::new(env.node.slots.view.replica_sets(), level)
+            .is_possible(|node| self.page_of(node).is_some())
             && self
                 .pages
                 .iter()
                 .fold(SlotSet::new(), |gaps, (_, page)| gaps | &page.gaps)
                 .iter()
-                .all(is_covered)
+                .all(|slot| self.covers(slot, level, env))
     }
 
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -126,6 +172,10 @@ impl Listing {
         } else {
             match self.round.on_deadline(env) {
                 Timeout::Wait => return Progress::Pending,
+                _ if self.slots == Slots::Available => {
+                    self.ask_replicas(env);
+                    return self.answer_if_complete(env);
+                }
                 Timeout::Resend => {
                     self.ask_replicas(env);
                     return Progress::Pending;
@@ -161,7 +211,14 @@ fn advice(has_one_of_each: bool) -> &'static str {
 impl Operation for Listing {
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
         match event {
-            Event::KeysListed { from, page } => self.on_page(from, page, env),
+            Event::KeysListed { from, page } => {
+                self.add_page(from, page);
+                self.answer_if_complete(env)
+            }
+            Event::Refused { from, reason } if self.slots == Slots::Available => {
+                self.add_refusal(from, &reason);
+                self.answer_if_complete(env)
+            }
             // Pages from before and after the change must not count towards the same quorum.
             Event::RingChanged { fresh } => {
                 self.request = fresh;

@@ -2,8 +2,8 @@ use std::time::Duration;
 
 use starling_core::id::SessionId;
 use starling_core::ring::view::SlotDigest;
+use starling_core::wire::client::RangeRequest;
 use starling_core::wire::keys::KeyRange;
-use starling_core::wire::peer::PeerRefusal;
 use starling_storage::op::Ticket;
 
 use super::*;
@@ -193,6 +193,25 @@ fn listing_fails_immediately_if_too_few_replicas_can_be_reached() {
     assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&[], &[], None))]);
     harness.lose_connections_to(&[C]);
     assert_eq!(asked(&start(&mut harness)).len(), 1);
+}
+
+#[test]
+fn listing_of_available_slots_waits_only_for_reachable_replicas_and_names_its_gaps() {
+    let mut harness = Harness::new();
+    harness.lose_connections_to(&[C]);
+    harness.make_unreadable(false);
+    let request = RangeRequest::ListAvailable(ListKeys { r: Level::One, ..ask() });
+    let origin = Origin::Client { session: SessionId(1), id: 1 };
+    let out = harness.with_env(|coordinator, env| {
+        coordinator.start_on_range(origin, request, Duration::from_secs(5), env)
+    });
+    let [(B, request)] = asked(&out)[..] else { panic!("{out:?}") };
+    assert_eq!(answers(harness.run_disk()), [], "B may have the slot that this node cannot read");
+    let refusal = Event::Refused { from: B, reason: PeerRefusal::Rebuilding };
+    let out = harness.with_env(|coordinator, env| coordinator.handle(request, refusal, env));
+    let available =
+        AvailableKeys { gaps: SlotSet::from_iter([Slot::of_key(&key())]), ..AvailableKeys::default() };
+    assert_eq!(answers(out), [Answer::AvailableKeys(Box::new(available))]);
 }
 
 #[test]
