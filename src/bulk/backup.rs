@@ -22,7 +22,6 @@ use self::directory::Directory;
 use self::file::{FORMAT, REMEDY, Reader};
 pub use self::file::{Header, Summary};
 pub use self::restore::{RestoreOptions, Restored, Verdict};
-use crate::files;
 use crate::rereads::{self, Stopped};
 use crate::{Error, Progress};
 
@@ -44,7 +43,9 @@ pub struct BackupOptions {
     pub prefix: String,
     /// Whether to take a full backup even if an incremental one is possible.
     pub full: bool,
-    /// How many backups to keep, counting the new one. `None` deletes nothing.
+    /// Whether to read each key from one replica, and leave out the slots that have none.
+    pub is_r_one: bool,
+    /// How many backups to keep, counting the new one. `None` deletes nothing, and nor does a backup with r=one.
     pub keep: Option<NonZeroUsize>,
     /// How long to keep retrying when keys cannot be read.
     pub patience: Duration,
@@ -81,11 +82,13 @@ impl BackupOptions {
             cluster,
             prefix: self.prefix.clone(),
             started_ms: topology.time.0,
+            is_r_one: self.is_r_one,
         };
+        let keep = self.keep.filter(|_| !self.is_r_one);
         let mut taken = self.take(client, header.clone(), progress);
         // Without the new backup, this still leaves `keep` intact ones.
         if taken.as_ref().is_err_and(NotWritten::is_disk_full)
-            && let Some(keep) = self.keep
+            && let Some(keep) = keep
             && let Ok(intact) = retention::intact(&self.dir, &header, progress)
             && retention::delete_old(&self.dir, &intact, keep, progress)?
         {
@@ -95,7 +98,7 @@ impl BackupOptions {
             true => Error::Failed(format!("{error}. Free some space, or keep fewer backups with --keep")),
             false => Error::failed(error),
         })?;
-        if let Some(keep) = self.keep {
+        if let Some(keep) = keep {
             let intact = retention::intact(&self.dir, &header, progress)?;
             if intact.last().is_none_or(|last| last.header.id != header.id) {
                 return Err(Error::Failed(format!(
@@ -120,18 +123,17 @@ impl BackupOptions {
         let base = self.base(&directory, &header.cluster, progress)?;
         header.base = base.as_ref().map(|(_, id)| id.clone());
         let number = directory.newest().unwrap_or(0) + 1;
-        let path = directory.path_of(number, base.is_none());
-        let remove_partial_files = || {
-            for is_full in [true, false] {
-                let _ = fs::remove_file(files::partial(&directory.path_of(number, is_full)));
-            }
-        };
+        let path = directory.path_of(number, &header);
+        let remove_partial_files = || directory.remove_partial_files(number);
         // A run that was killed may have left one, and this run leaves one if it fails.
         remove_partial_files();
         let base = || base.as_ref().map(|(number, _)| directory.chain(*number)).transpose();
         let copier =
             Copier { client, patience: self.patience, base: &base, header: &header, path: &path, progress };
-        let copied = rereads::starting_over(progress, |_| copier.run());
+        let copied = match self.is_r_one {
+            true => copier.run_with_r_one(),
+            false => rereads::starting_over(progress, |_| copier.run()),
+        };
         let failed = |why| Error::Failed(format!("no backup was made: {why}")).into();
         let summary = copied.inspect_err(|_| remove_partial_files()).map_err(|stopped| match stopped {
             Stopped::MustStartOver(why) => failed(format!("{why}. Try again when the nodes are stable")),
@@ -162,10 +164,17 @@ impl BackupOptions {
         cluster: &str,
         progress: &dyn Progress,
     ) -> Result<Option<(u32, String)>, Error> {
-        let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
+        if self.full {
+            return Ok(None);
+        }
         self.check_source(directory, cluster)?;
+        let Some((&newest, _)) = directory.chained().next_back().filter(|_| !self.is_r_one) else {
+            return Ok(None);
+        };
         let verified = directory.chain(newest).and_then(|mut chain| {
-            if chain.file_count() >= CHAIN_FILES_MAX {
+            // A later backup with r=one may be all that this directory has of the cluster.
+            let is_base = chain.header.is_of(cluster, &self.prefix) && !chain.header.is_r_one;
+            if chain.file_count() >= CHAIN_FILES_MAX || !is_base {
                 return Ok(None);
             }
             progress.status(format!("checking backup {newest}"));
@@ -222,7 +231,9 @@ pub fn check(
             }
             let summary = reader
                 .check(|records| progress.status(format!("checking backup {number}: {records} records")))?;
-            last_sound = Some(header.id.clone());
+            if !header.is_r_one {
+                last_sound = Some(header.id.clone());
+            }
             Ok(Backup { number, path, header, summary })
         }));
     }

@@ -5,6 +5,8 @@
 //! | a JSON file | the file is rewritten |
 //! | any other, if the cluster has had transactions | the scan waits in a temporary file |
 //! | any other | they cannot; after the cluster's first transaction, a file starts over and a pipe fails |
+//!
+//! An export with r=one is [not corrected](crate::available).
 
 mod entry;
 mod partial;
@@ -18,12 +20,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::{future, stream};
 use starling_client::{Client, DecisionTracker, List};
+use starling_core::ring::slot_set::SlotSet;
 use starling_text as text;
 
 pub use self::entry::Format;
 use self::entry::{Entry, Kind};
 use self::partial::Cursor;
 use self::spool::Spool;
+use crate::available::AvailableScan;
 use crate::rereads::{self, Corrections, Rereads, Stopped};
 use crate::{Error, NAMED_KEYS_MAX, Progress, files};
 
@@ -45,6 +49,8 @@ pub struct Exporter<'a> {
     pub format: Format<'a>,
     /// Whether to leave out all but the newest of a key's siblings.
     pub newest: bool,
+    /// Whether to read each key from one replica, and leave out the slots that have none. Such an export cannot be resumed.
+    pub is_r_one: bool,
     /// How long to keep retrying when keys cannot be read.
     pub patience: Duration,
     pub progress: &'a dyn Progress,
@@ -60,6 +66,8 @@ pub struct Summary {
     pub leases: u64,
     /// Keys that the format cannot represent.
     pub skipped: u64,
+    /// The slots of which keys may be missing.
+    pub unread_slots: SlotSet,
 }
 
 impl Summary {
@@ -84,6 +92,16 @@ struct Scanned {
 impl Exporter<'_> {
     /// Whether any key of the export matches. Reads no values.
     pub fn has_key(&self, matches: impl Fn(&Bytes) -> bool) -> Result<bool, Error> {
+        if self.is_r_one {
+            let mut has_key = false;
+            let listed = self.available().keys(|keys| {
+                has_key |= keys.iter().any(|key| (self.filter)(key) && matches(key));
+                Ok(())
+            });
+            return listed
+                .map(|_| has_key)
+                .map_err(|stopped| explain(stopped, Path::new(""), &Scanned::default(), ""));
+        }
         for (key, count) in stream::block_on(self.list(self.after.as_ref()).keys()).zip(1..) {
             let key = key.map_err(|error| Error::Failed(format!("cannot list the keys: {error}")))?;
             if (self.filter)(&key) && matches(&key) {
@@ -110,6 +128,11 @@ impl Exporter<'_> {
                 return exporter.write_json(&partial, file, tracker, &mut scanned);
             }
             let file = partial::create(&partial).map_err(|error| cannot("create", &partial, error))?;
+            if self.is_r_one {
+                let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
+                self.write_available(&mut out, &mut scanned.summary)?;
+                return Ok(sync(out)?);
+            }
             let mut tracker = self.track()?;
             if is_json {
                 self.cursor(&tracker).save(&partial)?;
@@ -122,7 +145,8 @@ impl Exporter<'_> {
             }
             Ok(sync(out)?)
         });
-        let advice = if is_json { " To continue, repeat the command with --resume." } else { "" };
+        let advice =
+            if is_json && !self.is_r_one { " To continue, repeat the command with --resume." } else { "" };
         written.map_err(|stopped| explain(stopped, &partial, &scanned, advice))?;
         files::complete(path).map_err(|error| cannot("rename", &partial, error))?;
         Cursor::remove(&partial);
@@ -134,6 +158,9 @@ impl Exporter<'_> {
         let (dir, mut scanned, mut advice) = (std::env::temp_dir(), Scanned::default(), String::new());
         let written = rereads::starting_over(self.progress, |_| {
             scanned = Scanned::default();
+            if self.is_r_one {
+                return self.write_available(out, &mut scanned.summary);
+            }
             let mut tracker = self.track()?;
             if tracker.has_transactions() {
                 return self.write_spooled(out, &dir, &mut tracker, &mut scanned);
@@ -215,6 +242,28 @@ impl Exporter<'_> {
                 Err(Stopped::MustStartOver("the cluster's first transaction has run meanwhile".to_owned()))
             }
             None => Ok(()),
+        }
+    }
+
+    fn write_available(&self, out: &mut dyn Write, summary: &mut Summary) -> Result<(), Stopped> {
+        let unread_slots = self.available().values(self.filter, |reading| {
+            let entry = Entry::of(reading, self.format, self.newest);
+            self.count(reading.key(), &entry, summary);
+            if summary.keys.is_multiple_of(PROGRESS_KEYS as u64) {
+                self.progress.status(format!("{} keys", summary.keys));
+            }
+            out.write_all(entry.output()).map_err(unwritten)
+        })?;
+        summary.unread_slots = unread_slots;
+        out.flush().map_err(unwritten)
+    }
+
+    fn available(&self) -> AvailableScan<'_> {
+        AvailableScan {
+            client: self.client,
+            prefix: self.prefix,
+            after: self.after.clone(),
+            patience: self.patience,
         }
     }
 
@@ -305,7 +354,7 @@ impl Exporter<'_> {
     }
 
     fn track(&self) -> Result<DecisionTracker, Stopped> {
-        Ok(future::block_on(self.client.track_decisions(self.prefix, self.patience))?)
+        rereads::track(self.client, self.prefix, self.patience)
     }
 
     fn cursor(&self, tracker: &DecisionTracker) -> Cursor {

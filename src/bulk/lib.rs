@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
+mod available;
 pub mod backup;
 pub mod batches;
 pub mod export;

@@ -58,6 +58,16 @@ impl From<Error> for Stopped {
     }
 }
 
+/// Starts to track transactions. That is a scan's first request that needs majorities.
+pub(crate) fn track(client: &Client, prefix: &str, patience: Duration) -> Result<DecisionTracker, Stopped> {
+    block_on(client.track_decisions(prefix, patience)).map_err(|error| match error {
+        ReadError::Unavailable(problem) => Stopped::Unread(format!(
+            "{problem}. If those nodes are gone for good, --r one saves what is left"
+        )),
+        refused => refused.into(),
+    })
+}
+
 /// Repeats a job while it must start over, a few times at most. Its argument says whether this is the first attempt.
 pub(crate) fn starting_over<T>(
     progress: &dyn Progress,

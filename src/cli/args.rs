@@ -10,3 +10,4 @@ pub(crate) mod local_path;
 pub(crate) mod quorum;
 pub(crate) mod redis;
 pub(crate) mod saved_clusters;
+pub(crate) mod scan_level;

@@ -6,6 +6,7 @@ mod backup_transactions;
 mod delete_prefix;
 mod extreme_settings;
 mod health;
+mod last_survivor;
 mod monitoring;
 mod reload;
 mod scopes;

@@ -4,15 +4,16 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_lite::future::block_on;
 use futures_lite::stream;
 use starling_client::{Client, TrackerError};
 use starling_core::codec;
+use starling_core::ring::slot_set::SlotSet;
 use starling_text as text;
 
 use super::comparison::Comparison;
 use super::directory::Chain;
 use super::file::{Header, Reader, Record, Summary, Writer};
+use crate::available::AvailableScan;
 use crate::batches::KEYS_MAX;
 use crate::rereads::{self, Corrections, Rereads, Stopped};
 use crate::{Error, Progress, files};
@@ -32,7 +33,7 @@ impl Copier<'_> {
     pub(super) fn run(&self) -> Result<Summary, Stopped> {
         let Copier { client, patience, header, path, progress, .. } = *self;
         let writer = Writer::create(path, header)?;
-        let mut tracker = block_on(client.track_decisions(&header.prefix, patience))?;
+        let mut tracker = rereads::track(client, &header.prefix, patience)?;
         let mut summary = rereads::following(&mut tracker, |check| self.scan(writer, check))?;
         let encode = &|reading: &_| codec::encode(&Record::from(reading).values);
         let rereads =
@@ -40,6 +41,24 @@ impl Copier<'_> {
         if let Some(corrections) = rereads.run(&mut tracker)? {
             summary = self.correct(summary.keys, &corrections)?;
         }
+        files::complete(path)?;
+        Ok(summary)
+    }
+
+    /// Like [`run`](Copier::run), but saves whatever single replicas have.
+    pub(super) fn run_with_r_one(&self) -> Result<Summary, Stopped> {
+        let Copier { client, patience, header, path, progress, .. } = *self;
+        let (mut writer, mut keys) = (Writer::create(path, header)?, 0);
+        let scan = AvailableScan { client, prefix: &header.prefix, after: None, patience };
+        let unread = scan.values(&|_| true, |reading| {
+            let record = Record::from(reading);
+            keys += u64::from(!record.values.is_empty());
+            if keys % KEYS_MAX as u64 == 0 {
+                progress.status(format!("{keys} keys read"));
+            }
+            Ok(push_if_changed(&mut writer, &record, None)?)
+        })?;
+        let summary = writer.finish(keys, unread)?;
         files::complete(path)?;
         Ok(summary)
     }
@@ -62,7 +81,7 @@ impl Copier<'_> {
             self.progress.status(format!("{keys} keys read"));
             check()?;
         }
-        Ok(writer.finish(keys)?)
+        Ok(writer.finish(keys, SlotSet::new())?)
     }
 
     /// Rewrites the file of a scan that has found this many keys.
@@ -87,7 +106,7 @@ impl Copier<'_> {
             keys -= u64::from(old.as_ref().or(saved).is_some_and(|old| !old.values.is_empty()));
             Ok(push_if_changed(&mut writer, &record, saved)?)
         })?;
-        Ok(writer.finish(keys)?)
+        Ok(writer.finish(keys, SlotSet::new())?)
     }
 }
 

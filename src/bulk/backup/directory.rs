@@ -1,14 +1,15 @@
 //! A directory of numbered backups. An incremental backup depends on all earlier ones back to the last full
-//! backup.
+//! backup, except those that were read with r=one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::file::{Header, REMEDY, Reader, Record};
-use crate::Error;
+use crate::{Error, files};
 
 const FULL: &str = "full.jsonl.gz";
 const INCREMENTAL: &str = "incremental.jsonl.gz";
+const R_ONE: &str = "r-one.jsonl.gz";
 
 pub(super) struct Directory {
     path: PathBuf,
@@ -23,7 +24,8 @@ impl Directory {
         let mut files = BTreeMap::new();
         for entry in path.read_dir().map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            if let Some((number, FULL | INCREMENTAL)) = entry.file_name().to_string_lossy().split_once('-')
+            if let Some((number, FULL | INCREMENTAL | R_ONE)) =
+                entry.file_name().to_string_lossy().split_once('-')
                 && let Ok(number) = number.parse()
                 && files.insert(number, entry.path()).is_some()
             {
@@ -41,8 +43,25 @@ impl Directory {
         self.files.keys().next_back().copied().ok_or_else(none)
     }
 
-    pub(super) fn path_of(&self, number: u32, is_full: bool) -> PathBuf {
-        self.path.join(format!("{number:06}-{}", if is_full { FULL } else { INCREMENTAL }))
+    /// The backups that may be part of a chain, oldest first.
+    pub(super) fn chained(&self) -> impl DoubleEndedIterator<Item = (&u32, &PathBuf)> {
+        self.files.iter().filter(|(_, path)| !path.to_string_lossy().ends_with(R_ONE))
+    }
+
+    pub(super) fn path_of(&self, number: u32, header: &Header) -> PathBuf {
+        let kind = match header.base {
+            _ if header.is_r_one => R_ONE,
+            Some(_) => INCREMENTAL,
+            None => FULL,
+        };
+        self.path.join(format!("{number:06}-{kind}"))
+    }
+
+    /// Removes whatever an unfinished backup with this number has left.
+    pub(super) fn remove_partial_files(&self, number: u32) {
+        for kind in [FULL, INCREMENTAL, R_ONE] {
+            let _ = std::fs::remove_file(files::partial(&self.path.join(format!("{number:06}-{kind}"))));
+        }
     }
 
     /// Opens a backup together with the backups that it depends on.
@@ -55,11 +74,15 @@ impl Directory {
         };
         let (header, mut reader) = Reader::open(self.files.get(&number).ok_or_else(missing)?)?;
         let (mut base, mut files) = (header.base.clone(), vec![(reader.next()?, reader)]);
-        let mut earlier = self.files.range(..number).rev();
+        let mut earlier = self.chained().rev().filter(|(earlier, _)| **earlier < number);
         while let Some(id) = base {
             let opened = earlier.next().map(|(_, path)| Reader::open(path)).transpose()?;
             let Some((header, mut reader)) = opened.filter(|(header, _)| header.id == id) else {
-                let needed = number.saturating_sub(files.len() as u32);
+                let is_r_one = |other: &u32| {
+                    self.files.contains_key(other) && self.chained().all(|(chained, _)| chained != other)
+                };
+                let needed =
+                    (0..number).rev().filter(|other| !is_r_one(other)).nth(files.len() - 1).unwrap_or(0);
                 return Err(Error::Failed(format!(
                     "backup {number} depends on backup {needed}, which is missing. {REMEDY}"
                 )));

@@ -6,6 +6,9 @@
 //! {"key":…,"values":[…],"fields":[…]}           a map: the field of each value (since format 2)
 //! {"end":{"keys":…,"records":…,"checksum":…}}   xxh3-128 of all preceding lines
 //! ```
+//!
+//! A backup that was read from single replicas has `"r_one":true` in its first line, and may have `"unread_slots"`, as
+//! inclusive ranges, in its last.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -21,6 +24,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::Reading;
 use starling_core::causality::Item;
+use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::WallTime;
 use starling_text::{Text, to_line};
 use xxhash_rust::xxh3::Xxh3;
@@ -46,6 +50,9 @@ pub struct Header {
     pub cluster: String,
     pub prefix: String,
     pub started_ms: u64,
+    /// Whether each key was read from one replica. Such a backup may be stale or incomplete, so it is in no chain.
+    #[serde(default, rename = "r_one", skip_serializing_if = "std::ops::Not::not")]
+    pub is_r_one: bool,
 }
 
 impl Header {
@@ -62,6 +69,9 @@ pub struct Summary {
     pub keys: u64,
     /// The number of records in this file.
     pub records: u64,
+    /// The slots of which keys may be missing.
+    #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
+    pub unread_slots: SlotSet,
     checksum: String,
 }
 
@@ -127,8 +137,8 @@ impl Writer {
         })
     }
 
-    pub(super) fn finish(mut self, keys: u64) -> io::Result<Summary> {
-        let end = Summary { keys, records: self.records, checksum: checksum(&self.hash) };
+    pub(super) fn finish(mut self, keys: u64, unread_slots: SlotSet) -> io::Result<Summary> {
+        let end = Summary { keys, records: self.records, unread_slots, checksum: checksum(&self.hash) };
         self.line(&EndLine { end: end.clone() })?;
         self.out.into_inner()?.finish()?.sync_all().map(|()| end)
     }
@@ -242,6 +252,7 @@ mod tests {
             cluster: "c".into(),
             prefix: String::new(),
             started_ms: 1,
+            is_r_one: false,
         };
         let values = vec![
             Item { field: None, value: "".into(), expires: None },
@@ -251,7 +262,7 @@ mod tests {
         let record = Record { key: vec![0xfe].into(), values };
         let mut writer = Writer::create(&path, &header).unwrap();
         writer.push(&record).unwrap();
-        writer.finish(1).unwrap();
+        writer.finish(1, SlotSet::new()).unwrap();
         assert!(!path.exists());
         let whole = std::fs::read(files::partial(&path)).unwrap();
         let read = |bytes: &[u8]| {

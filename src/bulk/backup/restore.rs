@@ -79,6 +79,13 @@ impl RestoreOptions {
         let number = self.number.map_or_else(|| directory.newest(), Ok)?;
         let chain = directory.chain(number)?;
         let header = chain.header.clone();
+        if self.prune && header.is_r_one {
+            return Err(Error::Failed(format!(
+                "backup {number} was read with --r one and may be missing keys, so nothing was changed: leave out --prune, \
+                 or choose another backup with --number"
+            ))
+            .into());
+        }
         // Use the narrower of the requested prefix and the backup's prefix, so that `--prune` does not delete
         // keys that the backup never covered.
         let prefix = match (&self.prefix, &header.prefix) {

@@ -1,4 +1,4 @@
-//! Deletes old backups, in whole chains.
+//! Deletes old backups, in whole chains. A backup with r=one neither counts nor is deleted.
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -13,7 +13,7 @@ use crate::{Error, Progress};
 pub(super) fn intact(dir: &Path, new: &Header, progress: &dyn Progress) -> Result<Vec<Backup>, Error> {
     let mut intact = Vec::new();
     check(dir, progress, |checked| intact.extend(checked.ok()))?;
-    intact.retain(|backup| backup.header.is_of(&new.cluster, &new.prefix));
+    intact.retain(|backup| backup.header.is_of(&new.cluster, &new.prefix) && !backup.header.is_r_one);
     Ok(intact)
 }
 
@@ -31,7 +31,7 @@ pub(super) fn delete_old(
     // Newest first, so that an interruption leaves no backup without its base.
     for (number, path) in Directory::open(dir)?.files.range(..first_kept).rev() {
         match Reader::open(path) {
-            Ok((header, _)) if header.is_of(&kept.cluster, &kept.prefix) => {
+            Ok((header, _)) if header.is_of(&kept.cluster, &kept.prefix) && !header.is_r_one => {
                 fs::remove_file(path)
                     .map_err(|error| Error::Failed(format!("cannot delete {}: {error}", path.display())))?;
                 progress.note(&format!("deleted backup {number}"));

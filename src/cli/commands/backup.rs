@@ -10,11 +10,13 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use starling_bulk::backup::{self, Backup, BackupOptions, Header, Summary};
 use starling_bulk::files;
+use starling_core::ring::slot_set::SlotSet;
 use starling_text::to_line;
 use starling_transport::validity::format_utc;
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::local_path::local_path;
+use crate::args::scan_level::{ScanLevelArgs, check_complete};
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
 use crate::requests::cluster_wait::ClusterWait;
@@ -38,6 +40,10 @@ incremental ones. So up to 29 more than N remain. If the disk is too full for th
 chains that the newest N do not need. Backups of other clusters or prefixes, and files that it cannot open, are never \
 deleted.
 
+--r one saves what the surviving nodes have when a majority is gone. Such a backup may be stale, and may hold part of a \
+transaction. If some slots cannot be read, it names them and the exit code is 1. No incremental backup builds on it, \
+--keep neither counts nor deletes it, and `restore --prune` refuses it.
+
 Examples:
   starling backup ./backups --lab ./lab
   starling backup ./users --prefix user: --full --lab ./lab
@@ -54,8 +60,10 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     full: bool,
     /// List the existing backups and verify their checksums, instead of taking one
-    #[arg(long, conflicts_with_all = ["full", "prefix"])]
+    #[arg(long, conflicts_with_all = ["full", "prefix", "r"])]
     check: bool,
+    #[command(flatten)]
+    level: ScanLevelArgs,
     /// Delete old backups, but keep at least the newest N [default: keep all]
     #[arg(long, value_name = "N", env = "STARLING_BACKUP_KEEP", hide_env_values = true, value_parser = parse_keep)]
     keep: Option<NonZeroUsize>,
@@ -89,6 +97,8 @@ struct BackupJson {
     keys: u64,
     records: u64,
     bytes: u64,
+    r_one: bool,
+    unread_slots: SlotSet,
 }
 
 impl BackupArgs {
@@ -108,13 +118,16 @@ impl BackupArgs {
             dir: self.dir.clone(),
             prefix: self.prefix.clone(),
             full: self.full,
+            is_r_one: self.level.is_one(),
             keep: self.keep,
             patience: self.patience.unwrap_or(PATIENCE),
         };
         let backup = options.run(session.client(), &JobProgress::spinner_or_log())?;
-        self.write_metric(backup.header.started_ms / 1_000);
+        if !backup.header.is_r_one {
+            self.write_metric(backup.header.started_ms / 1_000);
+        }
         self.show(&backup);
-        Ok(())
+        check_complete("backup", &backup.summary.unread_slots)
     }
 
     /// A failure is only a warning, because the backup matters more.
@@ -166,14 +179,21 @@ impl BackupArgs {
                 keys,
                 records,
                 bytes,
+                r_one: header.is_r_one,
+                unread_slots: backup.summary.unread_slots.clone(),
             }));
         }
-        let kind = if full { "full".to_owned() } else { format!("incremental, {records} changed") };
+        let kind = match backup.summary.unread_slots.len() {
+            0 if full => "full".to_owned(),
+            0 => format!("incremental, {records} changed"),
+            slots => format!("incomplete, {slots} slots unread"),
+        };
         output::line(&format!("{}: {keys} keys; {kind}, {}", title(number, header), HumanBytes(bytes)));
     }
 }
 
 pub(super) fn title(number: u32, header: &Header) -> String {
     let part = if header.prefix.is_empty() { String::new() } else { format!(", prefix {:?}", header.prefix) };
-    format!("backup {number} of {}{part}", format_utc((header.started_ms / 1_000) as i64))
+    let level = if header.is_r_one { ", read with r=one" } else { "" };
+    format!("backup {number} of {}{part}{level}", format_utc((header.started_ms / 1_000) as i64))
 }

@@ -10,6 +10,7 @@ use starling_redis::migration::Export;
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::local_path::local_path_or_dash;
+use crate::args::scan_level::{ScanLevelArgs, check_complete};
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress, escape};
 use crate::requests::session::Session;
@@ -38,6 +39,9 @@ command with --resume to continue where it stopped (JSON only).
 
 An export holds each transaction wholly or not at all. So if the cluster has ever run a transaction, an export to standard \
 output waits in a temporary file in TMPDIR until it is complete.
+
+--r one saves what the surviving nodes have when a majority is gone. Such an export may be stale, and may hold part of a \
+transaction. If some slots cannot be read, it names them and the exit code is 1.
 
 Examples:
   starling export all.jsonl --lab ./lab
@@ -70,6 +74,8 @@ pub(crate) struct ExportArgs {
     /// Of a key's concurrent values, export only the newest
     #[arg(long, conflicts_with = "siblings")]
     newest: bool,
+    #[command(flatten)]
+    level: ScanLevelArgs,
     /// How long to keep retrying when keys cannot be read
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
     patience: Duration,
@@ -93,6 +99,11 @@ impl ExportArgs {
         if self.format != Format::Resp && self.database.is_some() {
             return Err(Failure::Usage("--database needs --format resp".to_owned()));
         }
+        if self.resume && self.level.is_one() {
+            return Err(Failure::Usage(
+                "--resume does not work with --r one: export to another file".to_owned(),
+            ));
+        }
         let session = Session::connect(&self.connection)?;
         let is_stdout = self.file.as_os_str() == "-";
         if is_stdout && self.resume {
@@ -108,6 +119,7 @@ impl ExportArgs {
             filter: &|key| !requested.excludes(key),
             format: if self.siblings { export::Format::JsonWithContext } else { export::Format::Json },
             newest: self.newest,
+            is_r_one: self.level.is_one(),
             patience: self.patience,
             progress: &progress,
         };
@@ -124,7 +136,7 @@ impl ExportArgs {
         let standalone = &|reading: &_| redis(database).commands(reading);
         let format = if is_resp { export::Format::Custom { next, standalone } } else { exporter.format };
         let exporter = Exporter { format, ..exporter };
-        let Summary { keys, conflicts, leases, skipped } = match is_stdout {
+        let Summary { keys, conflicts, leases, skipped, unread_slots } = match is_stdout {
             false => exporter.to_file(&self.file, self.resume),
             true if stdout().is_terminal() => exporter.to_stream(&mut EscapedStdout),
             true => exporter.to_stream(&mut BufWriter::new(stdout().lock())),
@@ -139,6 +151,7 @@ impl ExportArgs {
         };
         let leases = if leases > 0 { format!("; {leases} leases skipped") } else { String::new() };
         eprintln!("{keys} keys exported{note}{leases}");
+        check_complete("export", &unread_slots)?;
         if skipped > 0 {
             Err(Failure::Failed(format!("the export is incomplete: {skipped} keys were skipped")))
         } else {

@@ -200,8 +200,14 @@ impl Shared {
 
     fn check_backup(&self, patience: Duration) -> Result<(), String> {
         let (dir, prefix) = (self.lab_dir.join("bank/backups"), PREFIX.to_owned());
-        let options =
-            BackupOptions { dir: dir.clone(), prefix: prefix.clone(), full: false, keep: None, patience };
+        let options = BackupOptions {
+            dir: dir.clone(),
+            prefix: prefix.clone(),
+            full: false,
+            is_r_one: false,
+            keep: None,
+            patience,
+        };
         let number = options.run(&self.client, self).map_err(|error| error.to_string())?.number;
         let restore = RestoreOptions {
             dir,
