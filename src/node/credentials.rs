@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use starling_core::access::{AccessList, Grant};
-use starling_server::access::files::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, save_credentials, save_list};
+use starling_server::access::files::{
+    CA_FILE, CERTIFICATE_FILE, KEY_FILE, LIST_FILE, save_credentials, save_list,
+};
 use starling_server::config::{CredentialFiles, ServerConfig};
 use starling_transport::authority::{Issued, cluster_ca, development_directory, with_local_hosts};
 use starling_transport::{Authority, Credentials, Identity, small_file};
@@ -21,6 +23,15 @@ pub(crate) fn create_cluster(data: &Path, cluster: &str, name: &str) -> Result<(
     let _lock = starling_disk::lock_directory(data)?;
     save_credentials(data, &Issued::by_peer(ca, key, &identity, &[])?)?;
     Ok(save_list(data, &list)?)
+}
+
+/// Like [`create_cluster`], but first moves what is left of the old key and list aside, to `NAME.old`.
+pub(crate) fn replace_list(data: &Path, cluster: &str, name: &str) -> Result<(), Box<dyn Error>> {
+    for path in [KEY_FILE, LIST_FILE].map(|file| data.join(file)).iter().filter(|path| path.exists()) {
+        std::fs::rename(path, path.with_added_extension("old"))
+            .map_err(|error| format!("cannot move {} aside: {error}", path.display()))?;
+    }
+    create_cluster(data, cluster, name)
 }
 
 /// The credentials of a peer that has an access list, under the name that the list has for its key.

@@ -190,6 +190,8 @@ pub struct PeerStart {
     pub is_peer: bool,
     /// Whether this is its first start as a peer.
     pub is_first: bool,
+    /// Whether this start has replaced its cluster's lost access list.
+    pub has_new_list: bool,
 }
 
 impl PeerStart {

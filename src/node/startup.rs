@@ -1,6 +1,7 @@
 //! Completes a node's settings at startup: from an invitation, from what a peer remembers, and from the data directory.
 
 use std::error::Error;
+use std::path::Path;
 
 use starling_core::ring::entry::Name;
 use starling_disk::OpenError;
@@ -36,8 +37,7 @@ pub struct Startup {
 /// Whether a node with these settings would bootstrap a cluster of its own, without being told its size.
 #[must_use]
 pub fn would_bootstrap(settings: &Settings) -> bool {
-    let is_unused =
-        |data: &std::path::Path| !data.join("format").exists() && !data.join(SETTINGS_FILE).exists();
+    let is_unused = |data: &Path| !data.join("format").exists() && !data.join(SETTINGS_FILE).exists();
     settings.data().is_ok_and(|data| is_unused(data) && join::pending_keys(data).next().is_none())
         && settings.seeds.as_ref().is_none_or(Vec::is_empty)
         && settings.found.is_none()
@@ -66,6 +66,7 @@ impl Startup {
         check_not_bootstrapping_by_mistake(&config, is_first)?;
         let files = config.credentials.clone().filter(|_| in_memory.is_none());
         let own_ca = in_memory.or(files.as_ref().map(credentials::load).transpose()?);
+        let has_new_list = own_ca.is_none() && replace_lost_list(&config, peer.as_ref())?;
         let loaded = stored_credentials(&config, peer.as_ref(), own_ca)?;
         if given.name.is_none() && defaults.name.is_none() {
             config.node.name = default_name(&config, loaded.as_ref())?;
@@ -89,7 +90,7 @@ impl Startup {
             // A node on the default loopback address stays there if it becomes a peer.
             let listen = listen.or(defaults.listen.is_none().then(|| config.listen.to_string()));
             peer.remember(Settings { name, cluster, listen, ca, cert, key, ..flags.clone() });
-            PeerStart { peer, credentials: credentials.clone(), files, is_peer, is_first }
+            PeerStart { peer, credentials: credentials.clone(), files, is_peer, is_first, has_new_list }
         });
         Ok(Startup { defaults, config, credentials, peer })
     }
@@ -156,6 +157,36 @@ fn enter_cluster(
     Ok(Some(new))
 }
 
+/// A cluster's only peer has nobody to invite it again. If it has lost its access list or its key, `--recover` therefore gives
+/// it new ones, which admit nobody else. Returns whether it has done so.
+fn replace_lost_list(config: &ServerConfig, peer: Option<&Peer>) -> Result<bool, Box<dyn Error>> {
+    let data = &config.data;
+    if !peer.is_some_and(|peer| peer.learned.has_access_list && peer.learned.members.is_empty()) {
+        return Ok(false);
+    }
+    let problem = match load_list(data) {
+        Ok(Some(list)) => credentials::listed(data, list, &[]).err().map(|error| error.to_string()),
+        Ok(None) => Some(missing_list(data)),
+        Err(problem) => Some(problem),
+    };
+    let Some(problem) = problem else { return Ok(false) };
+    let Ok((Some(own), Some(_))) = starling_server::stored_identity(data) else { return Ok(false) };
+    if !config.recover {
+        return Err(format!(
+            "{problem}. This peer is the only one of its cluster, so restore the file, or start it once with --recover. \
+             That keeps the data, but creates a new access list and CA, so clients and tokens must be issued again"
+        )
+        .into());
+    }
+    credentials::replace_list(data, &config.cluster, own.name.as_str())?;
+    tracing::warn!("{problem}; created a new access list and CA, so clients and tokens must be issued again");
+    Ok(true)
+}
+
+fn missing_list(data: &Path) -> String {
+    format!("this peer's access list {} is missing", data.join(LIST_FILE).display())
+}
+
 /// The credentials that a node already has; `None` if it needs some from the development CA.
 fn stored_credentials(
     config: &ServerConfig,
@@ -171,9 +202,7 @@ fn stored_credentials(
         )
     };
     // Falling back to the CA would admit every former peer, since they all have its key.
-    let missing = || {
-        Err(unusable(format!("this peer's access list {} is missing", data.join(LIST_FILE).display())).into())
-    };
+    let missing = || Err(unusable(missing_list(data)).into());
     match (load_list(data).map_err(unusable)?, peer) {
         (Some(_), _) if own_ca.is_some() => {
             Err("this peer has an access list and its own key, so it takes no --ca, --cert and --key".into())

@@ -9,6 +9,7 @@ mod homes;
 mod hosts;
 mod https;
 mod invitations;
+mod lost_list;
 mod machine;
 mod network;
 mod removal;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, absolute};
 
-use starling_core::access::AccessList;
+use starling_node::peer::PeerStart;
 use starling_transport::authority::config_directory;
 use starling_transport::client_file::ClientFile;
 use starling_transport::saved_clusters::SavedClusters;
@@ -33,8 +33,14 @@ pub(crate) fn unless_default(saved: &SavedClusters, name: &str) -> Option<String
 }
 
 /// Records a peer, and logs how commands reach it.
-pub(crate) fn on_peer_started(data: &Path, address: SocketAddr, list: Option<&AccessList>, is_first: bool) {
-    match edit(|saved| saved.add_peer(data, list, is_first)) {
+pub(crate) fn on_peer_started(data: &Path, address: SocketAddr, peer: &PeerStart) {
+    let add = |saved: &mut SavedClusters| {
+        if peer.has_new_list {
+            saved.forget_list(data);
+        }
+        saved.add_peer(data, peer.access_list().as_ref().map(|current| &current.list), peer.is_first)
+    };
+    match edit(add) {
         Ok((saved, name)) => match unless_default(&saved, &name) {
             Some(advice) => tracing::warn!("{advice}"),
             None if saved.login(&name).is_some() => tracing::info!(

@@ -162,7 +162,8 @@ pub(crate) struct NodeArgs {
     #[arg(long)]
     faults: bool,
     /// If the data is lost or cannot be trusted, rejoin as the same node and rebuild from the other replicas.
-    /// Any old data is moved aside, not deleted. Has no effect if the data is intact
+    /// Any old data is moved aside, not deleted. Has no effect on intact data. A cluster's only peer also gets a new access
+    /// list if it has lost its own
     #[arg(long)]
     recover: bool,
     /// If a slot has lost data and has no other replica to rebuild from, serve its remaining records
@@ -330,9 +331,7 @@ impl Observer for Services {
             peer.follow(&node);
             if peer.is_peer {
                 self.gateway.serve_node_port(node.address());
-                let current = peer.access_list();
-                let list = current.as_ref().map(|current| &current.list);
-                saved_clusters::on_peer_started(&self.config.data, node.local_address(), list, peer.is_first);
+                saved_clusters::on_peer_started(&self.config.data, node.local_address(), peer);
             }
         }
         if let Some(tap) = &self.tap {

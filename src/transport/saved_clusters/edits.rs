@@ -71,6 +71,14 @@ impl SavedClusters {
         Ok(name)
     }
 
+    /// Stops recognising the cluster of this peer by its access list, which the peer has replaced.
+    pub fn forget_list(&mut self, data: &Path) {
+        let is_here = |other: &PathBuf| other.canonicalize().ok() == data.canonicalize().ok();
+        for saved in self.clusters.values_mut().filter(|saved| saved.peers.iter().any(is_here)) {
+            saved.first_key = None;
+        }
+    }
+
     /// Writes the files of a login to the cluster with this access list, and returns the cluster's name. The paths in
     /// `addresses` are ignored.
     ///
