@@ -49,10 +49,13 @@ pub(crate) fn ask_reachable(client: &Client) -> Answers {
 
 /// A short description of the node's state, such as `serving`.
 pub(crate) fn state(status: &Status) -> String {
-    let state = match (&status.waiting_for, status.count(Count::SlotsRefilling)) {
-        (Some(waiting), _) => waiting.clone(),
+    let state = match (status.why_not_serving(), status.count(Count::SlotsRefilling)) {
+        (Some(waiting), _) => waiting.to_owned(),
         (None, Some(slots @ 1..)) => format!("refilling {slots} slots"),
         (None, _) if has_lost_ring_vote(status) => "restoring its ring vote".to_owned(),
+        (None, _) if let Some(slots @ 1..) = status.count(Count::SlotsUnconfirmed) => {
+            format!("serving in part: {slots} slots wait for other replicas to confirm their data")
+        }
         (None, _) => "serving".to_owned(),
     };
     let note = disk_full_note(status).or_else(|| slow_disk_note(status)).or_else(|| space_wait_note(status));
@@ -111,6 +114,7 @@ pub(crate) fn is_well(status: &Status) -> bool {
     let is_rebuilding = status.count(Count::SlotsRefilling).is_some_and(|slots| slots > 0);
     let is_recovering = is_rebuilding || has_lost_ring_vote(status);
     status.waiting_for.is_none()
+        && status.count(Count::SlotsUnconfirmed).is_none_or(|slots| slots == 0)
         && !is_recovering
         && disk_full_note(status).or_else(|| slow_disk_note(status)).is_none()
 }

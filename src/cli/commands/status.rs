@@ -165,18 +165,25 @@ pub(crate) fn render(answers: &[(Name, Result<Status, Problem>)], json: bool) ->
         "state",
         ">up",
         ">slots",
-        ">keys",
+        ">records",
         ">requests",
         ">memory",
         ">cpu",
         ">clock",
         "address",
     ]);
+    // The details of a state go below the table, where they widen no column.
+    let mut notes = String::new();
     for (name, answer) in answers {
+        let whole = answer.as_ref().map_or_else(|problem| format!("no answer: {problem}"), state);
+        let short = whole.split(':').next().unwrap_or_default();
+        if short != whole {
+            notes += &format!("\n{name}: {}", output::escape::controls(&whole));
+        }
         match answer {
             Ok(status) => columns.row([
                 name.as_str().into(),
-                coloured(state(status), is_well(status)),
+                coloured(short, is_well(status)),
                 duration_text(status.uptime_ms).into(),
                 status.slots_owned.to_string().into(),
                 status.count(Count::Keys).map(|keys| keys.to_string()).unwrap_or_default().into(),
@@ -190,12 +197,10 @@ pub(crate) fn render(answers: &[(Name, Result<Status, Problem>)], json: bool) ->
                 format!("{:+} ms", status.clock_offset_ms).into(),
                 status.address.map(|address| address.to_string()).unwrap_or_default().into(),
             ]),
-            Err(problem) => {
-                columns.row([name.as_str().into(), coloured(format!("no answer: {problem}"), false)])
-            }
+            Err(_) => columns.row([name.as_str().into(), coloured(short, false)]),
         }
     }
-    columns.text()
+    if notes.is_empty() { columns.text() } else { format!("{}\n{notes}", columns.text()) }
 }
 
 #[derive(Serialize)]
@@ -288,6 +293,15 @@ mod tests {
             "{table}"
         );
         assert!(table.contains("no answer: no answer within 2 s"));
+    }
+
+    #[test]
+    fn long_error_widens_no_row() {
+        let mut answers = answers();
+        let table = |answers: &Answers| render(answers, false).split("\n\n").next().unwrap().to_owned();
+        let before = table(&answers);
+        answers[1].1 = Err(Problem::new(Code::Timeout, "long ".repeat(50)));
+        assert_eq!(table(&answers), before);
     }
 
     #[test]

@@ -36,6 +36,17 @@ impl Status {
     pub fn count(&self, count: Count) -> Option<u64> {
         self.counts.iter().find(|(name, _)| name == count.name()).map(|(_, value)| *value)
     }
+
+    /// Why the node serves none of its data. Unlike `waiting_for`, this covers a node that still forwards requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn why_not_serving(&self) -> Option<&str> {
+        let is_closed =
+            self.slots_owned > 0 && self.count(Count::SlotsUnconfirmed) == Some(self.slots_owned.into());
+        let reason =
+            "not serving: since its start, too few other replicas have confirmed that its data is current";
+        self.waiting_for.as_deref().or(is_closed.then_some(reason))
+    }
 }
 
 counts! {
@@ -222,6 +233,8 @@ counts! {
     RepairRatePerMille = "repair_rate_per_mille",
     /// Time since the node began copying for the current ring change.
     RingCopyingMs = "ring_copying_ms",
+    /// The node's slots that stay closed after a start, until other replicas have confirmed that its data is current.
+    SlotsUnconfirmed = "slots_unconfirmed",
     /// Writes that this node has coordinated.
     Writes = "writes",
 }

@@ -90,6 +90,13 @@ impl Node {
         self.has_forgotten_votes().then(|| RING_VOTE_LOST.to_owned())
     }
 
+    /// The number of this node's slots that are unreadable, although they need no rebuild.
+    fn slots_unconfirmed(&self) -> u64 {
+        let (Some(view), slots) = (&self.view, self.recovery.slots()) else { return 0 };
+        let closed = slots.unreadable() - &slots.incomplete();
+        closed.iter().filter(|slot| view.slot(*slot).is_replica(self.id())).count() as u64
+    }
+
     /// The number of slots for which this node cannot reach a majority of the replicas.
     fn slots_without_quorum(&self) -> u64 {
         let unreachable = self.unreachable_members();
@@ -193,6 +200,7 @@ impl Node {
             (Count::SlotsRefilled, recovery.slots_rebuilt),
             (Count::SlotsRefilling, self.slots_to_rebuild() as u64),
             (Count::SlotsSynchronising, self.antientropy.unsynchronised().len() as u64),
+            (Count::SlotsUnconfirmed, self.slots_unconfirmed()),
             (Count::SlotsWithoutQuorum, self.slots_without_quorum()),
             (Count::StalenessReadsCompared, self.reads.staleness.compared),
             (Count::StalenessReadsStale, self.reads.staleness.stale),

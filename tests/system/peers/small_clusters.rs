@@ -95,3 +95,21 @@ fn both_sides_name_the_reason_why_a_node_cannot_join() {
         wait_for_log(&n1, reason);
     }
 }
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn status_says_that_a_peer_which_restarts_alone_serves_nothing() {
+    let ([first, ..], nodes) = Machine::three();
+    drop(nodes);
+    let n1 = first.start(&[]);
+    super::wait_for_log(&n1, "now use this peer");
+    crate::program::eventually("the peer has its ring", || {
+        first.run("status").out.contains("\nn1: not serving: ")
+    });
+    let table = first.run("status").ok().out;
+    assert!(
+        table.lines().take(4).all(|row| row.len() < 120) && table.contains("\nn3: no answer: "),
+        "{table}"
+    );
+    assert_eq!(first.run("status --json").ok().json_lines()[0]["serving"], false);
+}

@@ -30,12 +30,12 @@ struct NodeJson {
 
 pub(super) fn reports_table(reports: &[NodeReport]) -> String {
     let mut columns = Columns::new(&[
-        "node", "process", "state", ">up", ">slots", ">keys", ">memory", ">cpu", "address", "faults",
+        "node", "process", "state", ">up", ">slots", ">records", ">memory", ">cpu", "address", "faults",
     ]);
     for report in reports {
         let (process, pid) = process_of(&report.state);
         let process = pid.map_or_else(|| process.to_owned(), |pid| format!("{process} {pid}"));
-        let serving = report.status.as_ref().is_ok_and(|status| status.waiting_for.is_none());
+        let serving = report.status.as_ref().is_ok_and(|status| status.why_not_serving().is_none());
         let state = note_of(report).unwrap_or_else(|| "serving".to_owned());
         let status = report.status.as_ref().ok();
         let number = |number: Option<String>| number.unwrap_or_default().into();
@@ -67,7 +67,7 @@ pub(super) fn reports_json(reports: Vec<NodeReport>, zones: &Zones, client_fault
             address: report.address.to_string(),
             process,
             pid,
-            serving: status.as_ref().is_some_and(|status| status.waiting_for.is_none()),
+            serving: status.as_ref().is_some_and(|status| status.why_not_serving().is_none()),
             slots_owned: status.as_ref().map(|status| status.slots_owned),
             keys: status.as_ref().and_then(|status| status.count(Count::Keys)),
             faults: report.faults,
@@ -91,7 +91,7 @@ fn process_of(state: &State) -> (&'static str, Option<u32>) {
 /// Why a node is not serving, or is rejecting writes.
 fn note_of(report: &NodeReport) -> Option<String> {
     match &report.status {
-        Ok(status) => status.waiting_for.clone().or_else(|| status::disk_full_note(status)),
+        Ok(status) => status.why_not_serving().map(str::to_owned).or_else(|| status::disk_full_note(status)),
         Err(why) => Some(why.clone()),
     }
 }
