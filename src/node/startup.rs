@@ -15,6 +15,8 @@ use crate::error::ErrorKind;
 use crate::peer::{Peer, PeerStart, SETTINGS_FILE};
 use crate::{credentials, join};
 
+const SUFFIX_LENGTH: usize = 5;
+
 /// Where a node that has no cluster yet is told to get one.
 pub enum Origin {
     /// From its settings.
@@ -276,6 +278,13 @@ pub(crate) fn unique_name() -> String {
     format!("{}-{}", machine::name(), random_suffix())
 }
 
+/// The part of a node's name before its random suffix; `None` if it has none.
+#[must_use]
+pub fn host_in_name(name: &str) -> Option<&str> {
+    let is_random = |suffix: &str| suffix.len() == SUFFIX_LENGTH && suffix.chars().all(|c| c.is_digit(36));
+    name.rsplit_once('-').filter(|(_, suffix)| is_random(suffix)).map(|(host, _)| host)
+}
+
 fn random_suffix() -> String {
-    String::from_iter((0..5).map(|_| fastrand::digit(36)))
+    String::from_iter((0..SUFFIX_LENGTH).map(|_| fastrand::digit(36)))
 }

@@ -38,7 +38,8 @@ With --matrix, each row is one node's view of the others. `unreachable` means al
 from that node. `suspect` becomes down unless the member is heard from soon. A row of ? is a node that did \
 not reply.
 
-The subcommands accept a node's address in place of its name.
+The subcommands accept a node's address in place of its name, and a name without its random suffix if that is unique: \
+laptop for laptop-k3f9a.
 
 Examples:
   starling members --lab ./lab
