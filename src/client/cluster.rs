@@ -32,7 +32,7 @@ use starling_core::ring::member::Zone;
 use starling_core::rng::Rng;
 use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{Code, Problem};
+use starling_core::wire::client::{Code, Problem, Reason};
 
 use self::connection::{Attempt, Connection, ConnectionLoad};
 use self::direct_read_credit::DirectReadCredit;
@@ -503,10 +503,14 @@ impl Cluster {
             if link.node.as_ref() == Some(wanted) {
                 Ok(link)
             } else {
-                Err(format!("{address} now belongs to {}", link.identity))
+                Err(Problem::new(Code::Connection, format!("{address} now belongs to {}", link.identity)))
             }
         });
         first_success(attempts, || self.platform.sleep(NEXT_ADDRESS_AFTER)).await.map_err(|errors| {
+            if let Some(revoked) = errors.iter().find(|problem| problem.is(&Reason::KeyRevoked)) {
+                return revoked.clone();
+            }
+            let errors = Vec::from_iter(errors.into_iter().map(|problem| problem.message));
             let errors = if errors.is_empty() { "no known address".to_owned() } else { errors.join("; ") };
             Problem::new(Code::Connection, format!("cannot reach {name}: {errors}"))
         })

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use starling_core::causality::Dot;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::{Code, Problem};
+use starling_core::wire::client::{Code, Problem, Reason};
 use thiserror::Error;
 
 use super::results::receipt::Receipt;
@@ -45,6 +45,21 @@ pub struct SeedError {
     pub address: SocketAddr,
     /// The cause: the seed's rejection message, a connection error or a timeout.
     pub said: String,
+    is_revoked: bool,
+}
+
+impl SeedError {
+    pub(crate) fn new(address: SocketAddr, problem: Problem) -> SeedError {
+        SeedError { address, is_revoked: problem.is(&Reason::KeyRevoked), said: problem.message }
+    }
+}
+
+impl ConnectError {
+    /// Whether a peer has refused this client's key as revoked. Retrying with that key cannot help.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        matches!(self, ConnectError::NoNode(seeds) if seeds.iter().any(|seed| seed.is_revoked))
+    }
 }
 
 /// A failed read. Nothing was changed.

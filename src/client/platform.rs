@@ -41,8 +41,8 @@ pub trait Platform: Any + Send + Sync {
     /// Runs a task in the background.
     fn spawn(&self, task: Boxed<()>);
 
-    /// Connects to a node, or fails with a message within the dial timeout.
-    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>>;
+    /// Connects to a node, or fails within the dial timeout.
+    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, Problem>>;
 
     /// Makes [`dial`](Platform::dial) fail for the nodes of any other cluster, from now on.
     fn set_cluster(&self, _cluster: ClusterId) {}

@@ -18,6 +18,7 @@ use starling_core::ring::Ring;
 use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::Moment;
+use starling_core::wire::client::Problem;
 use starling_transport::certificate::Credentials;
 use starling_transport::runtime::within;
 use starling_transport::validity::Lifetime;
@@ -78,11 +79,11 @@ impl Platform for System {
         async_std::task::spawn(task);
     }
 
-    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
+    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, Problem>> {
         let endpoint = self.endpoint.clone();
         Box::pin(async move {
             let link = endpoint.connect(address, Protocol::Client).await;
-            link.map(link::adapt).map_err(|error| error.to_string())
+            link.map(link::adapt).map_err(|error| link::dial_problem(&error))
         })
     }
 

@@ -111,7 +111,7 @@ impl Platform for StoppingPlatform {
         self.inner.spawn(task);
     }
 
-    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
+    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, Problem>> {
         let (dial, gate) = (self.inner.dial(address), Arc::clone(&self.gate));
         Box::pin(async move {
             let link = dial.await?;

@@ -24,7 +24,7 @@ use starling_core::ring::Ring;
 use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::Moment;
-use starling_core::wire::client::ClientFrame;
+use starling_core::wire::client::{ClientFrame, Code, Problem};
 
 pub(crate) use self::client_platform::{ClientPlatform, Route};
 pub(crate) use self::executor::{Executor, TaskId};
@@ -75,11 +75,12 @@ impl Platform for VirtualPlatform {
         lock(&self.shared).spawned.push(task);
     }
 
-    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
+    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, Problem>> {
         let (shared, client) = (Arc::clone(&self.shared), self.client);
         let (is_routed, started) = (self.is_routed, self.now());
         Box::pin(async move {
-            let host = host::at_address(address).ok_or("no such host")?;
+            let host =
+                host::at_address(address).ok_or_else(|| Problem::new(Code::Connection, "no such host"))?;
             loop {
                 let (reply, accepted) = async_channel::bounded(1);
                 lock(&shared).actions.push(ClientAction::Dial { client, host, is_routed, reply });
@@ -88,7 +89,7 @@ impl Platform for VirtualPlatform {
                 }
                 let now = lock(&shared).now;
                 if !is_routed || now >= started + DIAL_TIMEOUT {
-                    return Err("nobody listens there".to_owned());
+                    return Err(Problem::new(Code::Connection, "nobody listens there"));
                 }
                 Timer::new(&shared, now + HANDSHAKE_EVERY).await;
             }

@@ -13,6 +13,7 @@ mod lost_list;
 mod machine;
 mod network;
 mod removal;
+mod revoked_clients;
 mod service;
 mod small_clusters;
 

@@ -9,7 +9,6 @@ use futures_lite::future::block_on;
 use starling_client::{
     Client, ClusterId, ConnectError, ConnectOptions, Credentials, MemberView, Name, Phase,
 };
-use starling_transport::access::REVOKED;
 use starling_transport::client_file::ClientFile;
 use starling_transport::saved_clusters::Choice;
 
@@ -117,7 +116,7 @@ impl Connector {
         let Some(Choice { name, is_peer, has_both: true, .. }) = &self.saved else { return };
         let (used, other, command) =
             if *is_peer { ("peer", "login", "cluster forget") } else { ("login", "peer", "logout") };
-        if [REVOKED, "untrusted CA"].iter().any(|reason| error.to_string().contains(reason)) {
+        if error.is_revoked() || error.to_string().contains("untrusted CA") {
             NAMED.call_once(|| {
                 eprintln!(
                     "note: this command uses the key of this machine's {used}. To use that of its {other}, run \

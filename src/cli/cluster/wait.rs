@@ -73,6 +73,9 @@ pub(crate) fn wait_for(
     let (began, mut connected, mut passing_since) = (Instant::now(), None, None);
     loop {
         let client = connected.take().map_or_else(|| connector.connect(), Ok);
+        if let Some(error) = client.as_ref().err().filter(|error| error.is_revoked()) {
+            return Err(error.to_string());
+        }
         match client.map_err(|error| error.to_string()).and_then(|client| check(connected.insert(client))) {
             Ok(()) if passing_since.get_or_insert_with(Instant::now).elapsed() >= stable => return Ok(()),
             Ok(()) => {}

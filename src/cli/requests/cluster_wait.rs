@@ -36,9 +36,11 @@ impl ClusterWait {
         connection: &ConnectionArgs,
         report: impl FnOnce(&str),
     ) -> Result<Option<Session>, Failure> {
-        let reason = match Session::connect(connection) {
-            Ok(session) if !session.client().owners("").is_empty() => return Ok(Some(session)),
-            Ok(_) => "the cluster has not formed yet".to_owned(),
+        let reason = match Session::try_connect(connection) {
+            Ok(Ok(session)) if !session.client().owners("").is_empty() => return Ok(Some(session)),
+            Ok(Ok(_)) => "the cluster has not formed yet".to_owned(),
+            Ok(Err(error)) if error.is_revoked() => return Err(Failure::failed(error)),
+            Ok(Err(error)) => error.to_string(),
             // A host name may not resolve until its node has started.
             Err(Failure::Failed(reason) | Failure::Usage(reason)) => reason,
             Err(failure) => return Err(failure),

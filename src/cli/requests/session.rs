@@ -46,10 +46,16 @@ pub(crate) struct Session {
 impl Session {
     /// Connects using the command-line options and their defaults.
     pub(crate) fn connect(connection: &ConnectionArgs) -> Result<Session, Failure> {
+        Session::try_connect(connection)?.map_err(Failure::failed)
+    }
+
+    /// Like [`connect`](Session::connect), but tells unusable options from a failed connection.
+    pub(crate) fn try_connect(connection: &ConnectionArgs) -> Result<Result<Session, ConnectError>, Failure> {
         let connection = connection.clone().or_defaults()?;
-        let session = Session::open(connection.connector()?).map_err(Failure::failed)?;
-        session.client.use_names(connection.connect.iter().map(|text| text.trim().to_owned()));
-        Ok(Session { has_deadline: connection.deadline.is_some(), ..session })
+        Ok(Session::open(connection.connector()?).map(|session| {
+            session.client.use_names(connection.connect.iter().map(|text| text.trim().to_owned()));
+            Session { has_deadline: connection.deadline.is_some(), ..session }
+        }))
     }
 
     /// Connects with options that are already resolved. Unlike a session from `connect`, this one has no host

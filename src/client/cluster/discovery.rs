@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_lite::future;
 use starling_core::stagger::first_success;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, NodeRequest, Request, Topology};
+use starling_core::wire::client::{
+    Answer, AnswerFrame, ClientFrame, Code, NodeRequest, Problem, Request, Topology,
+};
 
 use super::connection::remaining_ms;
 use super::node_time::{Estimator, NodeTime};
@@ -48,14 +50,14 @@ pub(crate) async fn find(
     let attempts = seeds.iter().copied().enumerate().map(|(index, address)| async move {
         let timed_out = async {
             platform.sleep_until(until).await;
-            Err(format!("no response within {:.1} s", limit.as_secs_f64()))
+            Err(Problem::new(Code::Timeout, format!("no response within {:.1} s", limit.as_secs_f64())))
         };
         let result = future::or(ask_for_topology(platform, address, until), timed_out).await;
         if seeds.len() > 1 && result.as_ref().is_ok_and(|found| !has_ring(&found.topology)) {
             let wait = NEXT_SEED_AFTER.saturating_mul((seeds.len() - index) as u32).min(OTHER_SEEDS_WAIT_MAX);
             platform.sleep_until(until.min(platform.now() + wait)).await;
         }
-        result.map_err(|said| (index, SeedError { address, said }))
+        result.map_err(|problem| (index, SeedError::new(address, problem)))
     });
     first_success(attempts, || platform.sleep(NEXT_SEED_AFTER)).await.map_err(|mut errors| {
         errors.sort_by_key(|(index, _)| *index);
@@ -103,7 +105,7 @@ async fn ask_for_topology(
     platform: &dyn Platform,
     seed: SocketAddr,
     until: Moment,
-) -> Result<ContactedNode, String> {
+) -> Result<ContactedNode, Problem> {
     let mut link = platform.dial(seed).await?;
     let asked = platform.now();
     // Use request id 0. A `Connection` may take over this link later, and it numbers its requests from 1.
@@ -112,15 +114,15 @@ async fn ask_for_topology(
         deadline_ms: remaining_ms(asked, until),
         request: Request::Node(NodeRequest::Topology),
     };
-    link.sender.send(frame).map_err(|problem| problem.message)?;
+    link.sender.send(frame)?;
     let mut frames = Vec::new();
-    link.receiver.receive(&mut frames).await.map_err(|problem| problem.message)?;
+    link.receiver.receive(&mut frames).await?;
     match frames.into_iter().next() {
         Some(AnswerFrame { id: 0, answer: Answer::Topology(topology) }) => {
             let time = NodeTime::new(topology.time, asked, platform.now(), platform.asleep());
             Ok(ContactedNode { link, topology, time })
         }
-        Some(AnswerFrame { answer: Answer::Refused(problem), .. }) => Err(problem.message),
-        _ => Err("unexpected response to the topology request".to_owned()),
+        Some(AnswerFrame { answer: Answer::Refused(problem), .. }) => Err(problem),
+        _ => Err(Problem::new(Code::Connection, "unexpected response to the topology request")),
     }
 }

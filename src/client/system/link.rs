@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::codec;
-use starling_core::wire::client::{AnswerFrame, ClientFrame, Code, Problem};
+use starling_core::wire::client::{AnswerFrame, ClientFrame, Code, Problem, Reason};
 use starling_transport::Identity;
+use starling_transport::error::ConnectError;
 use starling_transport::link::{self, CloseCode, LinkError, LinkReceiver, LinkSender, PushError};
 
 use crate::cluster::connection::too_long;
@@ -75,7 +76,22 @@ impl AnswerReceiver for Decoder {
 }
 
 fn link_problem(sender: &LinkSender, error: &LinkError) -> Problem {
-    let forbidden = matches!(error, LinkError::ClosedThere { code: CloseCode::FORBIDDEN, .. });
-    let code = if forbidden { Code::Forbidden } else { Code::Connection };
-    Problem::new(code, format!("lost the connection to {}: {error}", sender.remote_address()))
+    let message = format!("lost the connection to {}: {error}", sender.remote_address());
+    match error {
+        LinkError::ClosedThere { code: CloseCode::REVOKED, .. } => revoked(message),
+        LinkError::ClosedThere { code: CloseCode::FORBIDDEN, .. } => Problem::new(Code::Forbidden, message),
+        _ => Problem::new(Code::Connection, message),
+    }
+}
+
+/// Only a revocation is final. A node that does not know the key may not have heard of it yet.
+pub(super) fn dial_problem(error: &ConnectError) -> Problem {
+    match error {
+        ConnectError::Refused { code: CloseCode::REVOKED, .. } => revoked(error.to_string()),
+        _ => Problem::new(Code::Connection, error.to_string()),
+    }
+}
+
+fn revoked(message: String) -> Problem {
+    Problem::new(Code::Forbidden, message).because(Reason::KeyRevoked)
 }

@@ -78,7 +78,7 @@ impl Platform for ClientPlatform {
         self.inner.spawn(task);
     }
 
-    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
+    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, Problem>> {
         let (dial, requests) = (self.inner.dial(address), Arc::clone(&self.requests));
         let (platform, step_faults) = (Arc::clone(&self.inner), Arc::clone(&self.step_faults));
         Box::pin(async move {
