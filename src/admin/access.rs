@@ -7,8 +7,9 @@ use starling_core::ring::edit::RingEdit;
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::access::AccessRequest;
 
+use crate::error::{Result, failed};
 use crate::operator::{DETECTION_MAX, Operator, POLL_EVERY};
-use crate::{Result, failed, quorums};
+use crate::quorums;
 
 /// How long peers that are running may take to confirm a revocation.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(3);

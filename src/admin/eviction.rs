@@ -11,8 +11,8 @@ use starling_core::ring::edit::RingEdit;
 use starling_core::ring::version::VersionedRing;
 use starling_core::wire::access::AccessAnswer;
 
+use crate::error::{Result, failed};
 use crate::survey::Survey;
-use crate::{Result, failed};
 
 /// The fate of the clients, tokens and waiting peers that a departing peer has issued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,6 +6,7 @@
 //! ```
 
 mod access;
+mod error;
 mod eviction;
 mod names;
 mod operator;
@@ -14,18 +15,10 @@ mod quorums;
 mod ring_change;
 mod survey;
 
-use starling_core::wire::client::{Code, Problem};
-
+pub use self::error::Result;
 pub use self::eviction::{Eviction, Issued};
 pub use self::names::{NodeNames, natural_order};
 pub use self::operator::{NOT_ENABLED, OWN_CA, Operator, ask_leader};
 pub use self::plan::{Done, Plan};
 pub use self::ring_change::Progress;
 pub use self::survey::Survey;
-
-/// The error's message says what has happened, and what to do.
-pub type Result<T> = std::result::Result<T, Problem>;
-
-fn failed(message: impl Into<String>) -> Problem {
-    Problem::new(Code::BadRequest, message)
-}

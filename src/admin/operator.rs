@@ -8,7 +8,7 @@ use starling_core::time::Moment;
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::{Code, Problem, Reason, RingAnswer, RingRequest, Topology};
 
-use crate::{Result, failed};
+use crate::error::{Result, failed};
 
 pub const NOT_ENABLED: &str = "this cluster has no access list yet: run `starling access enable` on a peer";
 
@@ -143,12 +143,12 @@ fn list_of(answer: AccessAnswer) -> Result<AccessList> {
 
 /// Whether the error is permanent, so that retrying is pointless.
 pub(crate) fn is_refusal(problem: &Problem) -> bool {
-    matches!(problem.code, Code::BadRequest | Code::Forbidden) || is_revoked(problem)
+    matches!(problem.code, Code::BadRequest | Code::Forbidden)
 }
 
 /// Whether the cluster has revoked the command's own key.
 pub(crate) fn is_revoked(problem: &Problem) -> bool {
-    problem.is(&Reason::KeyRevoked) || problem.message.contains("the key has been revoked")
+    problem.is(&Reason::KeyRevoked)
 }
 
 /// A node that the client no longer knows has left, and another one can answer.

@@ -7,11 +7,12 @@ use starling_core::ring::version::{LostMembers, RingStage, VersionedRing};
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::{Health, MemberView};
 
+use crate::error::{Result, failed};
 use crate::eviction::{Eviction, Issued};
 use crate::operator::{DETECTION_MAX, Operator, POLL_EVERY, is_revoked};
+use crate::quorums;
 use crate::ring_change::Progress;
 use crate::survey::Survey;
-use crate::{Result, failed, quorums};
 
 /// A command that has passed its checks.
 #[derive(Debug)]
@@ -97,7 +98,7 @@ impl Operator {
             plan.edits.clone()
         };
         match self.evict(plan, eviction, edits, &mut ring, report).await {
-            Err(problem) if is_revoked(&problem) => self.after_own_revocation(eviction, &others, &ring),
+            Err(problem) if is_revoked(&problem) => self.after_own_revocation(plan, eviction, &others, &ring),
             result => result,
         }
     }
@@ -157,9 +158,10 @@ impl Operator {
     }
 
     /// Nothing more can be asked, and another command may have been the cause. So this one has succeeded only if it has
-    /// meant to end this machine's access, and has seen the ring commit to removing the other peers.
+    /// meant to end this machine's access, and has seen the ring begin everything else.
     fn after_own_revocation(
         &self,
+        plan: &Plan,
         eviction: &Eviction,
         others: &[&Grant],
         ring: &VersionedRing,
@@ -173,11 +175,23 @@ impl Operator {
         };
         let mut keys = eviction.valid_keys(list);
         keys.extend(others.iter().filter(|grant| grant.is_peer()).map(|grant| grant.id));
-        if self.is_own(keys.iter().copied()) && keys.iter().all(is_ending) {
+        let hands_over = |node: NodeId| {
+            !plan.survey.ring.involves(node)
+                || ring.leaving().any(|leaving| leaving == node) && !ring.is_dispensable(node)
+                || ring.is_retired(node) && !ring.is_lost(node)
+        };
+        let has_begun = |edit: &RingEdit| match *edit {
+            RingEdit::Remove { node, is_lost } => is_lost || hands_over(node),
+            RingEdit::Replace { old, new, is_lost } => ring.concerns(new) && (is_lost || hands_over(old)),
+            _ => true,
+        };
+        if self.is_own(keys.iter().copied()) && keys.iter().all(is_ending) && plan.edits.iter().all(has_begun)
+        {
             return Ok(Done::default());
         }
         Err(failed(format!(
-            "this machine's key has been revoked, so the command cannot go on, and {} may still have access. Run \
+            "this machine's key has been revoked, so the command cannot go on, and the change for {} may not have \
+             happened. Run \
              `starling access list` on another peer",
             eviction.names.join(", ")
         )))

@@ -5,9 +5,9 @@ use starling_core::ring::Ring;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::version::{VersionedRing, enough_replicas};
 
+use crate::error::{Result, failed};
 use crate::names::natural_order;
 use crate::survey::Survey;
-use crate::{Result, failed};
 
 /// A quorum of members must be up to agree on `next`. In addition, each slot that moves must have enough replicas up that
 /// every acknowledged write is on at least one of them.

@@ -7,9 +7,9 @@ use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::client::{RingAnswer, RingRequest};
 use starling_core::wire::ring::RingWait;
 
+use crate::error::{Result, failed};
 use crate::operator::{Operator, REPEAT_EVERY, ask_leader, is_refusal};
 use crate::survey::Survey;
-use crate::{Result, failed};
 
 /// How long the change must wait for the same thing before the reason is shown. For a shorter wait, the
 /// message would be out of date before anyone read it.
@@ -127,7 +127,10 @@ impl Operator {
 /// Whether the leader will complete the edits by itself, even after a cancellation.
 fn is_irrevocable(edits: &[RingEdit], ring: &VersionedRing) -> bool {
     edits.iter().all(|edit| match edit {
-        RingEdit::Remove { node, .. } => ring.is_dispensable(*node) || ring.is_retired(*node),
+        RingEdit::Remove { node, is_lost } => {
+            ring.is_dispensable(*node) || (!is_lost && ring.is_retired(*node))
+        }
+        RingEdit::GiveUp { node } => ring.is_dispensable(*node),
         RingEdit::ShutOut(key) => ring.shut_out_keys().contains(key),
         _ => false,
     })

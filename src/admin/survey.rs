@@ -9,9 +9,9 @@ use starling_core::ring::version::{RingVersion, VersionedRing};
 use starling_core::wire::access::{AccessAnswer, AccessRequest};
 use starling_core::wire::client::{Health, MemberView, Problem, RingAnswer, Topology};
 
+use crate::error::{Result, failed};
 use crate::names::NodeNames;
 use crate::operator::Operator;
-use crate::{Result, failed};
 
 /// How long a running member may take to answer the leader's first pings.
 const FIRST_ACK_MAX: Duration = Duration::from_secs(1);

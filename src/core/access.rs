@@ -150,7 +150,10 @@ pub struct AccessList {
     /// The keys with which peers have joined the ring. They stay valid whatever happens to their issuers.
     #[serde(default)]
     pub admitted: BTreeSet<KeyId>,
-    /// The highest ring version at which a peer has revoked another.
+    /// The nodes that the ring has removed. A peer whose ring is outdated must not accept any of their keys either.
+    #[serde(default)]
+    pub removed: BTreeSet<NodeId>,
+    /// The highest ring version at which a peer has noted a removal.
     #[serde(default)]
     pub latest_removal: u64,
     /// In seconds since the Unix epoch. The list holds no token that expires earlier, whatever any clock says.
@@ -186,6 +189,7 @@ impl AccessList {
             self.nodes.entry(key).or_default().extend(nodes);
         }
         self.admitted.extend(other.admitted);
+        self.removed.extend(other.removed);
         self.latest_removal = self.latest_removal.max(other.latest_removal);
         for (own, theirs) in [(&mut self.requests, other.requests), (&mut self.stored, other.stored)] {
             for (peer, count) in theirs {
@@ -277,6 +281,11 @@ impl AccessList {
         self.nodes.get(&key).into_iter().flatten().copied()
     }
 
+    /// The nodes as which any key has run.
+    pub fn all_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.values().flatten().copied()
+    }
+
     /// The keys that have run as this node, valid or not.
     pub fn keys_of(&self, node: NodeId) -> impl Iterator<Item = KeyId> {
         self.nodes.iter().filter(move |(_, nodes)| nodes.contains(&node)).map(|(key, _)| *key)
@@ -286,7 +295,7 @@ impl AccessList {
     #[must_use]
     pub fn evicted_nodes(&self) -> BTreeSet<NodeId> {
         let allowed = BTreeSet::from_iter(self.valid().into_keys().flat_map(|key| self.nodes_of(key)));
-        self.nodes.values().flatten().copied().filter(|node| !allowed.contains(node)).collect()
+        self.all_nodes().filter(|node| !allowed.contains(node)).collect()
     }
 
     /// Records that this peer stores the list.

@@ -83,7 +83,18 @@ fn lose_a_majority(world: &mut World) -> Result<(), String> {
     let stall = Duration::from_secs(world.rng.between(8, 60));
     world.run_for(stall)?;
     world.checks.on_forced_removal();
-    world.must_succeed(survivor, Command::GiveUp(dead), FORCING_MAX)?;
+    if world.rng.chance(400) {
+        // The removal must also survive its command, and a cancellation.
+        let lifetime = Duration::from_millis(world.rng.below(2_500));
+        world.start_command(survivor, Command::GiveUp(dead.clone()), Some(lifetime));
+        world.run_for(lifetime)?;
+        world.start_command(survivor, Command::Cancel, Some(Duration::from_secs(3)));
+        world.run_for(Duration::from_secs(3))?;
+    }
+    world.run_for(REQUEST_LIFETIME / 2)?;
+    if !world.checks.has_given_up() {
+        world.must_succeed(survivor, Command::GiveUp(dead), FORCING_MAX)?;
+    }
     world.run_until(SETTLING_MAX, checks::unsettled)?;
     world.must_succeed(survivor, Command::Write("at last"), SETTLING_MAX)
 }

@@ -18,9 +18,6 @@ use crate::authority::Issued;
 use crate::certificate::{Credentials, CredentialsError, PeerCertificate};
 use crate::{CloseCode, Identity, Role, Scope};
 
-/// The reason for refusing a revoked key. Commands recognise it.
-pub const REVOKED: &str = "the key has been revoked";
-
 /// The id of a public key, given as a DER `SubjectPublicKeyInfo`.
 pub(crate) fn key_id(public_key: &[u8]) -> KeyId {
     KeyId(blake3::hash(public_key).into())
@@ -57,7 +54,7 @@ pub fn admit(
             .map(|(role, scope)| (Identity::Client { role, name: name.clone() }, scope))
             .ok_or(unknown),
         Ok(_) | Err(NotAdmitted::Unknown) => Err(unknown),
-        Err(NotAdmitted::Revoked) => Err((CloseCode::REVOKED, REVOKED)),
+        Err(NotAdmitted::Revoked) => Err((CloseCode::REVOKED, "the key has been revoked")),
     }
 }
 

@@ -73,6 +73,7 @@ fn only_buckets(list: &AccessList, buckets: &BTreeSet<u8>) -> AccessList {
         cluster: list.cluster.clone(),
         nodes: list.nodes.clone(),
         admitted: list.admitted.clone(),
+        removed: list.removed.clone(),
         requests: list.requests.clone(),
         stored: list.stored.clone(),
         ..*list

@@ -181,7 +181,7 @@ pub struct VersionedRing {
 pub enum LostMembers {
     /// They are ordinary members again.
     Return,
-    /// Their keys have been revoked, so the next change must remove them.
+    /// Their keys have been revoked, so the next change must remove them, by force if this one did.
     StayLost,
 }
 
@@ -464,8 +464,10 @@ impl VersionedRing {
     pub fn cancel(&self, lost: LostMembers) -> Option<VersionedRing> {
         self.next_members()?;
         let mut cancelled = self.followed_by(self.members.clone(), RingStage::Stable);
-        cancelled.lost.retain(|node| lost == LostMembers::StayLost || !self.members.contains(*node));
-        cancelled.given_up.clear();
+        if lost == LostMembers::Return {
+            cancelled.lost.retain(|node| !self.members.contains(*node));
+            cancelled.given_up.clear();
+        }
         cancelled.replicas = self.replicas.map(|change| ReplicaChange::none(change.from));
         Some(cancelled)
     }

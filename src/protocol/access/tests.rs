@@ -89,3 +89,20 @@ fn list_that_cannot_be_saved_takes_effect_without_a_confirmation() {
     let retry = keeper.update(Some(&list), &env, None).0.unwrap();
     assert!(keeper.on_saved(retry, true).unwrap().list.is_confirmed_by(OWN));
 }
+
+#[test]
+fn peer_with_an_outdated_ring_revokes_every_key_of_a_removed_node() {
+    let (old, new, node) = (key(1), key(2), NodeId(2));
+    let mut informed = AccessList::new("c", [Grant::peer(OWN, "p1"), Grant::peer(old, "p2")]);
+    informed.add_node(old, node);
+    let mut cut_off = informed.clone();
+    cut_off.grants.insert(Grant::peer(new, "p2"));
+    cut_off.add_node(new, node);
+    informed.removed.insert(node);
+
+    let (mut keeper, env) =
+        (Keeper::new(OWN), AccessEnv { node: NodeId(1), ring: None, time: None, is_ready: true });
+    keeper.on_entries(informed);
+    let update = keeper.update(Some(&Snapshot::of(cut_off)), &env, None).0.unwrap();
+    assert_eq!(Vec::from_iter(update.to_save.valid().into_keys()), [OWN]);
+}

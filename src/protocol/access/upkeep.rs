@@ -1,6 +1,7 @@
 //! The changes that a peer makes to its access list by itself, because of the ring or the time.
 
 use starling_core::access::{AccessList, Grant, KeyId, Kind};
+use starling_core::id::NodeId;
 use starling_core::ring::version::VersionedRing;
 
 use super::AccessEnv;
@@ -9,6 +10,7 @@ use super::AccessEnv;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Upkeep {
     admitted: Vec<KeyId>,
+    removed: Vec<NodeId>,
     revoked: Vec<KeyId>,
     horizon: Option<i64>,
 }
@@ -22,15 +24,18 @@ impl Upkeep {
         env: &AccessEnv,
     ) -> Upkeep {
         let peers = Vec::from_iter(valid.filter(|grant| grant.is_peer()));
-        let mut due = Upkeep { horizon: horizon(list, env), ..Upkeep::default() };
+        let is_dispensable = |node: &NodeId| env.ring.as_ref().is_some_and(|ring| ring.is_dispensable(*node));
+        let removed =
+            list.all_nodes().filter(|node| is_dispensable(node) && !list.removed.contains(node)).collect();
+        let mut due = Upkeep { removed, horizon: horizon(list, env), ..Upkeep::default() };
         for Grant { id, issuer, kind, .. } in &peers {
             let Kind::Peer { replaces } = kind else { continue };
-            let is_removed = |ring: &VersionedRing| {
-                ring.shut_out_keys().contains(id) || list.nodes_of(*id).any(|node| ring.is_dispensable(node))
-            };
+            let is_removed =
+                list.nodes_of(*id).any(|node| is_dispensable(&node) || list.removed.contains(&node))
+                    || env.ring.as_ref().is_some_and(|ring| ring.shut_out_keys().contains(id));
             let is_joining =
                 |ring: &VersionedRing| ring.joining().any(|new| list.nodes_of(*id).any(|node| node == new));
-            if *id != own && env.ring.as_ref().is_some_and(is_removed) {
+            if *id != own && is_removed {
                 due.revoked.push(*id);
             }
             // Some other peer may be revoking the issuer without having heard of this key, which would void a member.
@@ -56,11 +61,12 @@ impl Upkeep {
     pub(super) fn apply(self, list: &mut AccessList, own: KeyId, env: &AccessEnv) {
         list.admitted.extend(self.admitted);
         self.horizon.into_iter().for_each(|horizon| list.raise_horizon(horizon));
-        for key in self.revoked {
-            list.revoke(key, own);
-            list.latest_removal =
-                list.latest_removal.max(env.ring.as_ref().map_or(0, |ring| ring.version().0));
+        if let Some(ring) = env.ring.as_ref().filter(|_| !self.removed.is_empty() || !self.revoked.is_empty())
+        {
+            list.latest_removal = list.latest_removal.max(ring.version().0);
         }
+        list.removed.extend(self.removed);
+        self.revoked.into_iter().for_each(|key| list.revoke(key, own));
     }
 }
 

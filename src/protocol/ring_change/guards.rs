@@ -33,7 +33,7 @@ pub(super) fn next_version(
     if next.next_members().is_some() {
         check_survivors(placement, &next)?;
     } else if let Some(access) = access.filter(|_| next.shut_out_keys() != ring.shut_out_keys()) {
-        check_outsiders(&next, access)?;
+        check_outsiders(&next, access, edits)?;
     }
     Ok(Some(next))
 }
@@ -51,11 +51,11 @@ fn check_survivors(placement: &Ring, next: &VersionedRing) -> Result<(), BadEdit
     if are_enough { Ok(()) } else { Err(BadEdit::TooManyLost(lost)) }
 }
 
-/// Each node that the ring needs must have a known key that is not shut out.
-fn check_outsiders(next: &VersionedRing, access: &Snapshot) -> Result<(), BadEdit> {
+/// Each node that the ring needs must have a known key that is not shut out. One that is about to be removed may have none.
+fn check_outsiders(next: &VersionedRing, access: &Snapshot, edits: &[RingEdit]) -> Result<(), BadEdit> {
     for node in next.members().ids().chain(next.handing_over().iter().copied()) {
         let keys = Vec::from_iter(access.list.keys_of(node));
-        if keys.is_empty() {
+        if keys.is_empty() && !edits.contains(&RingEdit::Remove { node, is_lost: true }) {
             return Err(BadEdit::UnknownKey(node));
         }
         if keys.iter().any(|key| next.shut_out_keys().contains(key) && access.admit(*key).is_ok()) {

@@ -32,6 +32,11 @@ impl Checks {
         self.rings.values().next_back()
     }
 
+    /// Whether a forced removal has begun.
+    pub(super) fn has_given_up(&self) -> bool {
+        self.rings.values().any(|ring| !ring.given_up().is_empty())
+    }
+
     /// `--data-lost` discards the versions that only the lost members knew.
     pub(super) fn on_forced_removal(&mut self) {
         self.rings.clear();
